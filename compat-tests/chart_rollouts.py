@@ -113,9 +113,9 @@ class Release:
         until(f"a denied deletion of dohle-{index}", lambda: re.search(denial, plane.log("controllers")))
 
     def run_container(
-        self, pod: Any, index: int, localize: Callable[[str, int], str] | None = None, hook: list[str] | None = None
+        self, pod: Any, index: int, localize: Callable[[str, int], str] | None = None, command: list[str] | None = None, log: str = "hook"
     ) -> subprocess.Popen[bytes]:
-        """Runs the pod's first container, or a hook in it, with local paths and loopback addresses."""
+        """Runs the pod's first container, or another command in it, with local paths and loopback addresses."""
         root = plane.work / f"{self.namespace}-{index}"
 
         def local(text: str) -> str:
@@ -133,7 +133,7 @@ class Release:
             return pod["metadata"][found[1]][found[2]] if found else "localhost"
 
         container, volumes = pod["spec"]["containers"][0], {volume["name"]: volume for volume in pod["spec"]["volumes"]}
-        for mount in [] if hook else container["volumeMounts"]:
+        for mount in [] if command else container["volumeMounts"]:
             volume = volumes[mount["name"]]
             files = self.secret(volume["secret"]["secretName"]) if "secret" in volume else {}
             files |= {item["path"]: local(field(item)) for item in volume.get("downwardAPI", {}).get("items", [])}
@@ -148,7 +148,7 @@ class Release:
             else:
                 value = re.sub(r"\$\((\w+)\)", lambda name: environment[name[1]], local(variable["value"]))
             environment[variable["name"]] = value
-        return plane.start(f"{root.name}-hook" if hook else root.name, [local(word) for word in hook or container["args"]], environment)
+        return plane.start(f"{root.name}-{log}" if command else root.name, [local(word) for word in command or container["args"]], environment)
 
 
 class Cluster(Kubelet):
@@ -196,6 +196,13 @@ class Cluster(Kubelet):
 
     def dohle(self, words: str, stdin: str = "") -> str:
         return plane.check(binary, *words.split(), f"--bootstrap-server={self.prefix}1:9092", stdin=stdin)
+
+    def drain(self, broker: int, from_pod: int) -> None:
+        """Runs the manual's command as `kubectl exec` would. The chart's console password protects drains from other callers."""
+        command = ["dohle", "drain", str(broker), "/etc/dohle/dohle.toml"]
+        stranger = plane.run(binary, *command[1:3], f"--set=http.listen={self.prefix}{from_pod}:9404")
+        assert stranger.returncode != 0 and "authentication required" in stranger.stderr, stranger.stderr
+        assert self.release.run_container(self.pods[from_pod], from_pod, self.localize, command, log="exec").wait(timeout=120) == 0
 
     def helm(self, verb: str, *more: str) -> None:
         plane.check("helm", verb, "dohle", *more, "-n", self.release.namespace, *self.release.helm_flags)
@@ -257,7 +264,7 @@ def test_the_hook_protects_replicas_and_allows_a_scale_down(release: Release) ->
     cluster.restart(3)
     cluster.await_rollout(min_running=3)
 
-    plane.check(binary, "drain", "3", f"--set=http.listen={cluster.prefix}3:9404")
+    cluster.drain(3, from_pod=3)
     cluster.containers[0].kill()
     release.upgrade("brokers=3,drained={3}")
     cluster.until("three pods", lambda: len(cluster.pods) == 3)
@@ -285,7 +292,7 @@ def test_the_hook_explains_a_scale_down_without_a_drain(release: Release) -> Non
     release.kubectl("delete pod dohle-2 --wait=false")
     cluster.await_hold(2, awaited=4)
     assert "dohle drain ID" in plane.log(f"{release.namespace}-2-hook")
-    plane.check(binary, "drain", "4", f"--set=http.listen={cluster.prefix}0:9404")
+    cluster.drain(4, from_pod=0)
     cluster.await_rollout(min_running=3)
     cluster.uninstall()
 
@@ -350,6 +357,10 @@ def test_an_upgrade_stops_no_second_broker(release: Release) -> None:
     release.set_status("pod dohle-1", {"containerStatuses": [crashed]})
     release.await_replacement(1, before)
 
+    # The deleted dohle-0 came back with the old revision. Its replacement would block the scale-down until it is ready.
+    before = release.uids()
+    release.start_pods()
+    release.await_replacement(0, before)
     release.start_pods()
     release.kubectl("scale statefulset/dohle --replicas=0")
     until("no pods", lambda: not release.pods())
