@@ -148,7 +148,8 @@ class Release:
             else:
                 value = re.sub(r"\$\((\w+)\)", lambda name: environment[name[1]], local(variable["value"]))
             environment[variable["name"]] = value
-        return plane.start(f"{root.name}-{log}" if command else root.name, [local(word) for word in command or container["args"]], environment)
+        log_name = f"{root.name}-{log}" if command else root.name
+        return plane.start(log_name, [local(word) for word in command or container["args"]], environment)
 
 
 class Cluster(Kubelet):
