@@ -392,10 +392,12 @@ impl PartitionLog {
 
     /// Call before the log is truncated to `offset`.
     pub(crate) fn retract_manifest_from(&mut self, offset: Offset) -> io::Result<()> {
+        // The manifest may list a closed segment only as a replacement, which startup recognizes by its size. Appends would change that size.
+        let reopens_segment = self.has_closed_segment_above(offset.plus(-1));
         if self
             .manifest
             .listed_until
-            .is_some_and(|listed| listed > offset)
+            .is_some_and(|listed| listed > offset || reopens_segment)
         {
             self.manifest.forget_replacement();
             self.retract_manifest(offset)?;

@@ -19,6 +19,8 @@ use self::operations::Run;
 use dohle_base::disk::fault::FailurePoint;
 
 const MAX_FAILURES: usize = 200;
+/// In these runs, a truncation reopens a repaired segment.
+const REGRESSION_SEEDS: [u64; 2] = [203, 1749];
 
 fn seeds(variable: &str, default: u64) -> Range<u64> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse().unwrap());
@@ -44,7 +46,7 @@ impl Failures {
 fn twins_are_indistinguishable_after_every_operation() {
     let mut effective = BTreeMap::<Kind, usize>::new();
     let mut failures = Failures::default();
-    for seed in seeds("DOHLE_TWIN_SEEDS", 32) {
+    for seed in seeds("DOHLE_TWIN_SEEDS", 32).chain(REGRESSION_SEEDS) {
         failures.catch(|| {
             let mut run = Run::new(seed, seed % 2 == 1);
             for _ in 0..70 {
