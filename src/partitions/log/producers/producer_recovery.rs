@@ -372,7 +372,7 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Rewrites the transaction indexes after the newest snapshot, and returns the state at the log end.
+    /// Rewrites the transaction indexes and the segments' snapshots after the newest snapshot, and returns the state at the log end.
     fn reindex_transactions(&mut self) -> io::Result<Replayed> {
         let snapshots = ProducerSnapshots::find(&*self.storage, &self.dir)?;
         let sources = Sources {
@@ -396,6 +396,12 @@ impl PartitionLog {
             .map_or(newest, LogSegment::base_offset);
         let (mut producers, _) = sources.producers_at(&self.segments, base_offset)?;
         for segment in self.segments.iter_mut().skip(first) {
+            // Once retention has deleted the earlier segments, this snapshot is the only record of their producers.
+            if segment.base_offset() > newest && producers.unknown_from.is_none() {
+                let paths = producer_snapshot_paths(&self.dir, segment.base_offset());
+                let files = write_snapshot(&*self.storage, &paths, &producers.state)?;
+                files.iter().try_for_each(|file| file.sync_data())?;
+            }
             sources.rebuild_aborted(segment, &mut producers)?;
         }
         Ok(producers)

@@ -19,8 +19,8 @@ use self::operations::Run;
 use dohle_base::disk::fault::FailurePoint;
 
 const MAX_FAILURES: usize = 200;
-/// In these runs, a truncation reopens a repaired segment.
-const REGRESSION_SEEDS: [u64; 2] = [203, 1749];
+/// In these runs, a truncation reopens a repaired segment, or retention deletes one.
+const REGRESSION_SEEDS: [u64; 4] = [203, 1749, 752, 924];
 
 fn seeds(variable: &str, default: u64) -> Range<u64> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse().unwrap());
