@@ -5,12 +5,13 @@
 //! `select` chooses the logs, and `state` coordinates with other operations on a log. The runtime owns the threads.
 //!
 //! Invariants: kept records retain their offsets, timestamps and order; the active segment and unstable or unflushed data are untouched;
-//! a producer's last batch is kept, even if empty; each swap is atomic across a crash.
+//! a producer's last committed batch is kept, even if empty (`last_records`); each swap is atomic across a crash.
 
 mod clean;
 mod decompressed;
 mod filter;
 mod group;
+mod last_records;
 mod offset_map;
 mod raw_record;
 mod select;

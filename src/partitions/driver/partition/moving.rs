@@ -219,8 +219,11 @@ impl Partition {
             let bounds = state.log().bounds_for(&copy);
             let from = bounds.valid_end.max(bounds.log_start);
             let log_end = state.log.log_end_offset();
-            let slice = state.detached(|log| log.read(from, max_bytes, log_end, true))?;
-            (bounds, state.log().producers_for_copy(bounds), slice)
+            let (producers, slice) = state.detached(|log| {
+                let slice = log.read(from, max_bytes, log_end, true);
+                (log.producers_for_copy(bounds), slice)
+            });
+            (bounds, producers?, slice?)
         };
         copy.align_copy(bounds, producers.as_deref())?;
         if let Some(marker) = self.expiry_marker() {
@@ -388,7 +391,7 @@ fn copy_last_piece(
     let mut left = LAST_PIECE_BYTES;
     loop {
         let bounds = log.bounds_for(copy);
-        copy.align_copy(bounds, log.producers_for_copy(bounds).as_deref())?;
+        copy.align_copy(bounds, log.producers_for_copy(bounds)?.as_deref())?;
         if copy.log_end_offset() == log.log_end_offset() {
             break;
         }

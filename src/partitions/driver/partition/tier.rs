@@ -366,12 +366,13 @@ impl Partition {
         true
     }
 
-    /// The producer state for a follower that starts at `offset`; `None` if the partition has no tier.
-    pub fn export_producers(&self, offset: Offset) -> Option<Vec<u8>> {
-        let state = self.state.lock();
-        state
-            .tier_head()
-            .map(|_| state.log().export_producers(offset))
+    /// The producer state for a follower that starts at `offset`; `None` if the partition has no tier. It blocks on the disk.
+    pub fn export_producers(&self, offset: Offset) -> io::Result<Option<Vec<u8>>> {
+        let mut state = self.state.lock();
+        let is_tiered = state.tier_head().is_some();
+        is_tiered
+            .then(|| state.detached(|log| log.export_producers(offset)))
+            .transpose()
     }
 
     /// Like `start_again_at`, with the leader's producer state for that offset.

@@ -182,7 +182,7 @@ impl PartitionLog {
     pub fn set_cleaner_checkpoint(&mut self, offset: Option<Offset>) {
         self.cleaning.checkpoint = offset.filter(|at| *at <= self.log_end);
         self.cleaning.was_compacted |= offset.is_some();
-        self.on_changed();
+        self.apply_markers();
     }
 
     pub fn is_uncleanable(&self) -> bool {
@@ -224,7 +224,8 @@ impl PartitionLog {
         if !self.config.cleanup_policy.compact || self.is_being_cleaned() || self.is_uncleanable() {
             return Ok(None);
         }
-        if !self.damage().is_empty() {
+        // Unlike `damage`, this includes the segments below the log start, which a cleaning reads too.
+        if (self.segments.iter()).any(|segment| !segment.damaged_ranges().is_empty()) {
             return Ok(None);
         }
         self.would_clean(high_watermark, now).map(Some)
@@ -352,18 +353,7 @@ impl PartitionLog {
             })
             .take_while(|segment| segment.base_offset < found.first_uncleanable)
             .collect();
-        let last_records = self
-            .producers
-            .entries()
-            .into_iter()
-            .map(|(id, entry)| {
-                let last = LastRecord {
-                    last_data_offset: entry.batches.back().map(|batch| batch.last_offset),
-                    epoch: entry.epoch,
-                };
-                (id, last)
-            })
-            .collect();
+        let last_records = self.last_records(found.first_uncleanable, high_watermark)?;
         let start = self
             .segments
             .first()

@@ -221,11 +221,7 @@ impl PartitionLog {
                 entry.summary = None;
                 entry.blocks.truncate(entry.blocks.index_of(durable));
             }
-            if let Some(summary) = &mut entry.summary
-                && self.producers_unknown_from.is_some_and(|from| from < end)
-            {
-                summary.aborted = None;
-            }
+            self.omit_unconfirmed_index(&mut entry, end);
             if !entry.blocks.list().is_empty() {
                 segments.push(entry);
             }
@@ -235,15 +231,23 @@ impl PartitionLog {
             log_start: self.storable_log_start(durable),
             epochs: self.epochs.entries().to_vec(),
             segments,
-            replacement: self
-                .manifest
-                .replacement
-                .as_ref()
-                .map(|(replacement, _)| replacement.clone()),
+            replacement: (self.manifest.replacement.clone()).map(|(mut new, _)| {
+                self.omit_unconfirmed_index(&mut new.segment, new.replaces_until);
+                new
+            }),
         };
         let end = manifest.end();
         manifest.epochs.retain(|(_, start)| *start < end);
         manifest
+    }
+
+    /// Makes the next startup rebuild the transaction index of a segment that ends at `end`, if `restore_producers` has yet to do so.
+    fn omit_unconfirmed_index(&self, entry: &mut SegmentEntry, end: Offset) {
+        if let Some(summary) = &mut entry.summary
+            && self.producers_unknown_from.is_some_and(|from| from < end)
+        {
+            summary.aborted = None;
+        }
     }
 
     pub(crate) fn prepare_manifest(&mut self, durable: Offset, is_closing: bool) -> ManifestUpdate {

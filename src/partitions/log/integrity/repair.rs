@@ -40,6 +40,7 @@ pub struct RepairPlan {
     compacted: Option<CompactedLog>,
     /// The aborted transactions that overlap this segment. Set only for a compacted log whose transaction indexes are intact.
     pub(super) all_aborted: Option<Vec<AbortedTxn>>,
+    first_undecided: Option<Offset>,
     skip: Option<SkipPlan>,
     epochs: LeaderEpochCache,
     log_start: Offset,
@@ -55,6 +56,8 @@ pub struct Rewritten {
     log_start: Option<Offset>,
     /// Transactions from this offset on may have a different outcome than the log has assumed.
     replay_from: Option<Offset>,
+    /// The end of the damaged batches below the log start that the new segment lacks.
+    discarded_until: Option<Offset>,
 }
 
 /// Swaps a new segment in, or deletes it and returns an error.
@@ -71,6 +74,7 @@ pub struct Repaired {
     pub shortfall: Option<Shortfall>,
     log_start: Option<Offset>,
     replay_from: Option<Offset>,
+    discarded_until: Option<Offset>,
 }
 
 /// A part of the new segment that takes the place of damaged bytes.
@@ -90,10 +94,16 @@ impl PartitionLog {
     pub fn prepare_repair(&mut self, base_offset: Offset) -> io::Result<()> {
         self.cleaning.abort();
         self.restore_folder()?;
-        match self.active()?.base_offset() == base_offset {
-            true => self.roll(),
-            false => Ok(()),
+        let (active, storage) = self.active_with_storage()?;
+        if active.base_offset() != base_offset {
+            return Ok(());
         }
+        if active.state().blocks.list().is_empty() {
+            // An empty segment cannot be closed, and its indexes need no entries.
+            active.reset_aborted(storage)?;
+            active.state().damaged_index = None;
+        }
+        self.roll()
     }
 
     /// Reserves the log as the cleaner does, until `end_repair`. Returns `None` if the segment is gone or not ready.
@@ -139,11 +149,14 @@ impl PartitionLog {
             has_damaged_index,
             producers: producers.transpose()?,
             all_aborted: aborted_in(later).filter(|_| is_compacted && are_producers_known),
+            first_undecided: self.producers.first_undecided_offset(),
             skip: skip.map(|skip| {
                 let producers = self.producers.clone();
                 SkipPlan::new(skip.clone(), producers, are_producers_known, later.to_vec())
             }),
-            compacted: is_compacted.then(|| self.compacted_log(all)),
+            compacted: is_compacted
+                .then(|| self.compacted_log(all, self.end_of(at), high_watermark))
+                .transpose()?,
             epochs: self.epochs.clone(),
             log_start: self.log_start,
             high_watermark,
@@ -153,15 +166,23 @@ impl PartitionLog {
         Ok(Some(plan))
     }
 
-    fn compacted_log(&self, segments: Vec<StoredSegment>) -> CompactedLog {
+    fn compacted_log(
+        &self,
+        segments: Vec<StoredSegment>,
+        end: Offset,
+        high_watermark: Offset,
+    ) -> io::Result<CompactedLog> {
+        let committed = self.last_records(end, high_watermark)?.into_values();
         let producers = self.producers.entries().into_iter();
-        let last = producers.filter_map(|(_, entry)| Some(entry.batches.back()?.last_offset));
-        CompactedLog {
+        let last = producers
+            .filter_map(|(_, entry)| Some(entry.batches.back()?.last_offset))
+            .chain(committed.filter_map(|last| last.last_data_offset));
+        Ok(CompactedLog {
             segments,
             checkpoint: self.cleaner_checkpoint().unwrap_or(Offset::ZERO),
             is_still_compacted: self.config.cleanup_policy.compact,
             last_batches: last.chain([self.log_end.plus(-1)]).collect(),
-        }
+        })
     }
 
     /// Returns the segment for `swap_cleaned`. `restore_producers` must follow the swap.
@@ -169,6 +190,9 @@ impl PartitionLog {
         if self.may_continue_cleaning() {
             if let Some(log_start) = new.log_start {
                 self.delete_records_before(log_start)?;
+            }
+            if let Some(end) = new.discarded_until {
+                self.expire_before_loss(end)?;
             }
             if let Some(from) = new.replay_from {
                 self.forget_producers(new.segment.base_offset(), from)?;
@@ -218,6 +242,7 @@ impl RepairPlan {
                 epochs: &self.epochs,
                 is_compacted: self.compacted.is_some(),
                 aborted: self.all_aborted.as_deref(),
+                first_undecided: self.first_undecided,
                 high_watermark: self.high_watermark,
                 shortfall: Shortfall::default(),
                 unused: HashMap::new(),
@@ -238,6 +263,7 @@ impl RepairPlan {
                         segment,
                         log_start: repaired.log_start,
                         replay_from: repaired.replay_from,
+                        discarded_until: repaired.discarded_until,
                     })?;
                 }
                 (Err(_), Some(replica)) => {
@@ -296,6 +322,7 @@ impl RepairPlan {
                 segment,
                 log_start: None,
                 replay_from: None,
+                discarded_until: None,
             })?;
         }
         Ok(())
@@ -458,10 +485,19 @@ impl<'a> Refill<'a> {
                 }
                 match part {
                     Part::Batch(_, bytes) => append_pruned(&mut target, pruner, bytes)?,
-                    Part::Damage(start, block) => self.refill(start, block, &mut |piece| {
-                        let added = plan.add(piece, &mut target, pruner, repaired);
-                        added.map(|()| true)
-                    })?,
+                    Part::Damage(start, block) => {
+                        let size_before = target.size();
+                        self.refill(start, block, &mut |piece| {
+                            let added = plan.add(piece, &mut target, pruner, repaired);
+                            added.map(|()| true)
+                        })?;
+                        let size = block.end.position - start.position;
+                        let is_restored = size > 0 && target.size() - size_before == size;
+                        let log_start = repaired.log_start.unwrap_or(plan.log_start);
+                        if start.offset < log_start && !is_restored {
+                            repaired.discarded_until = Some(block.end.offset.min(log_start));
+                        }
+                    }
                 }
                 Ok(true)
             })?;

@@ -94,6 +94,8 @@ pub(super) struct Replicas<'a> {
     pub is_compacted: bool,
     /// The aborted transactions that this log knows of, if that list is complete.
     pub aborted: Option<&'a [AbortedTxn]>,
+    /// The first offset of the oldest open transaction. The local cleaner has not passed it.
+    pub first_undecided: Option<Offset>,
     pub high_watermark: Offset,
     pub shortfall: Shortfall,
     /// The rest of each replica's last response, and the offset from which it is complete.
@@ -311,7 +313,10 @@ impl Replicas<'_> {
             txn.producer_id == header.producer_id
                 && (txn.first_offset..txn.last_offset).contains(&header.base_offset)
         };
-        theirs.iter().any(has_begun) && !ours.iter().any(is_listed)
+        let is_decided = self
+            .first_undecided
+            .is_none_or(|first| header.base_offset < first);
+        is_decided && theirs.iter().any(has_begun) && !ours.iter().any(is_listed)
     }
 }
 

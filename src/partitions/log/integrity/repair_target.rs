@@ -69,6 +69,10 @@ impl<'a> Target<'a> {
         })
     }
 
+    pub fn size(&self) -> u32 {
+        self.segment.size()
+    }
+
     pub fn has_damage(&self) -> bool {
         self.segment.state().blocks.has_damage()
     }

@@ -259,7 +259,7 @@ impl<'a> Appender<'a> {
             return Ok(());
         }
         let (storage, dir) = (Arc::clone(&self.storage), Arc::clone(&self.dir));
-        if self.is_tiered && end == self.first_base_offset() {
+        if end == self.first_base_offset() && (self.is_tiered || !self.producers.is_empty()) {
             // Replace the file atomically, because the existing snapshot is the only local record of these producers.
             self.detached(|log| {
                 StagedSnapshot::write(&*storage, &dir, &log.producers)?

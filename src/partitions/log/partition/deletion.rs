@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::appender::Appender;
 use super::partition_log::{PartitionLog, remove_files};
 use super::retention::{DELETED, FilesToDelete};
+use crate::directory::replica_store::unless_full;
 use crate::integrity::ManifestUpdate;
 use crate::producers::earlier_batches::EARLIER_BATCHES;
 use crate::producers::producer_recovery::sync_snapshot;
@@ -151,6 +152,7 @@ impl PartitionLog {
             return Ok(None);
         };
         if self.is_tiered {
+            self.adopt_expiry(self.expiry_marker());
             self.sync_before_deletion(count)?;
             if until > self.flushed {
                 self.storage.sync_dir(&self.dir)?;
@@ -158,6 +160,7 @@ impl PartitionLog {
             }
         }
         self.delete_records_before(until)?;
+        self.before_deleting_damage(count)?;
         Ok(Some(Deletion {
             storage: Arc::clone(&self.storage),
             dir: Arc::clone(&self.dir),
@@ -171,6 +174,24 @@ impl PartitionLog {
                 remove_at: TimestampMs(now.0.saturating_add(self.config.file_delete_delay_ms)),
             },
         }))
+    }
+
+    /// Does nothing unless one of the first `count` segments is damaged.
+    fn before_deleting_damage(&mut self, count: usize) -> io::Result<()> {
+        let deleted = self.segments.iter().take(count);
+        let Some(last) = deleted.flat_map(LogSegment::damaged_ranges).last() else {
+            return Ok(());
+        };
+        self.resume_cleaning();
+        if !self.are_producers_unknown() {
+            return Ok(());
+        }
+        let expired = self.expire_before_loss(last.end.min(self.log_start));
+        unless_full(
+            expired,
+            &self.dir,
+            "cannot store the producer expiry marker",
+        )
     }
 
     /// See `Appender::continue_deletion`.
@@ -211,6 +232,9 @@ impl Appender<'_> {
             }
             Phase::RenameSegments => {
                 if self.cleaning.is_running() || !self.rename_segments(deletion)? {
+                    if self.is_tiered {
+                        self.detached(PartitionLog::replace_missing_snapshot)?;
+                    }
                     deletion.phase = Phase::SyncRenames;
                     return Ok(!deletion.with_aborts.is_empty());
                 }

@@ -1,7 +1,7 @@
 //! The one way in which a log gets its producer state, and the state that a log passes to its successor.
 //!
-//! Producers, open and aborted transactions and the last stable offset are a function of the log's batches and of three markers: the log start offset,
-//! the high watermark and the expiry marker. Opening, truncation, a reset, a repair and a move all end in `set_producers`, which applies the markers.
+//! Producers, open and aborted transactions and the last stable offset are a function of the log's batches and of four markers: the log start offset,
+//! the high watermark, the expiry marker and the cleaner checkpoint. Opening, truncation, a reset, a repair and a move all end in `set_producers`, which applies the markers.
 
 use super::partition_log::PartitionLog;
 use crate::producers::producer_recovery::Replayed;
@@ -10,14 +10,21 @@ use dohle_base::types::Offset;
 impl PartitionLog {
     /// Installs the state at the log end.
     pub(crate) fn set_producers(&mut self, replayed: Replayed) {
-        let Replayed {
-            mut state,
-            unknown_from,
-        } = replayed;
+        (self.producers, self.producers_unknown_from) = (replayed.state, replayed.unknown_from);
+        self.apply_markers();
+    }
+
+    pub(crate) fn apply_markers(&mut self) {
+        let expiry = self.expiry_marker();
+        // A snapshot can list an open transaction whose marker the cleaner has since removed, or a repair has discarded with the deleted records.
+        // Its producer has then expired. Otherwise, a later batch of that producer would have ended the transaction.
+        let cleaned = self.cleaner_checkpoint().unwrap_or_default();
+        let may_lack_markers = cleaned.max(self.log_start).min(expiry.offset);
+        self.producers.end_transactions_below(may_lack_markers);
         // The state may have been merged from several sources.
-        state.set_expiry_marker(state.expiry_marker());
-        state.decided_below(self.high_watermark.max(self.log_start));
-        (self.producers, self.producers_unknown_from) = (state, unknown_from);
+        self.producers.set_expiry_marker(expiry);
+        self.producers
+            .decided_below(self.high_watermark.max(self.log_start));
         self.on_changed();
     }
 
@@ -97,9 +104,8 @@ impl PartitionLog {
             self.assign_epoch_start(*epoch, *start);
         }
         let marker = producers.expiry_marker().up_to(self.log_end);
-        if marker.offset > self.expiry_marker().offset {
-            self.producers.set_expiry_marker(marker);
-        }
-        self.on_high_watermark_updated(self.log_end.min(*high_watermark));
+        self.producers.raise_expiry_marker(marker);
+        self.high_watermark = self.log_end.min(*high_watermark);
+        self.apply_markers();
     }
 }

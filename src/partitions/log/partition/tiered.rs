@@ -10,7 +10,8 @@ use std::io;
 
 use super::future_log::CopyBounds;
 use super::partition_log::PartitionLog;
-use crate::producers::producer_recovery::sync_snapshot;
+use crate::directory::replica_store::unless_full;
+use crate::producers::producer_recovery::{StagedSnapshot, snapshot_path, sync_snapshot};
 use crate::producers::producer_snapshot;
 use crate::segment::log_segment::LogSegment;
 use dohle_base::types::Offset;
@@ -24,15 +25,17 @@ impl PartitionLog {
         }
     }
 
-    /// The complete encoding of the producer state that a replica cannot rebuild from the batches at and after `offset`.
-    pub fn export_producers(&self, offset: Offset) -> Vec<u8> {
-        producer_snapshot::encode_complete(&self.producers.before(offset))
+    /// The complete encoding of the producer state that a replica cannot rebuild from the batches at and after `offset`. Blocks on disk I/O.
+    pub fn export_producers(&self, offset: Offset) -> io::Result<Vec<u8>> {
+        let producers = self.inherited_producers(offset)?;
+        Ok(producer_snapshot::encode_complete(&producers))
     }
 
     /// The producer state with which a future log must restart, if this log is tiered and the copy does not reach its start.
-    pub fn producers_for_copy(&self, bounds: CopyBounds) -> Option<Vec<u8>> {
+    pub fn producers_for_copy(&self, bounds: CopyBounds) -> io::Result<Option<Vec<u8>>> {
         (self.is_tiered && bounds.valid_end < bounds.log_start)
             .then(|| self.export_producers(bounds.log_start))
+            .transpose()
     }
 
     /// Like `keep_to`, with the result of `producers_for_copy`.
@@ -96,5 +99,19 @@ impl PartitionLog {
             sync_snapshot(&*self.storage, &self.dir, end)?;
         }
         Ok(())
+    }
+
+    /// Writes the snapshot at the first segment, if it is missing. A log has no snapshots after unrepaired damage, and retention may delete that damage.
+    pub(super) fn replace_missing_snapshot(&mut self) -> io::Result<()> {
+        let (storage, dir, first) = (&*self.storage, &*self.dir, self.first_base_offset());
+        if storage.exists(&snapshot_path(dir, first)) {
+            return Ok(());
+        }
+        let staged = StagedSnapshot::write(storage, dir, &self.producers.before(first));
+        unless_full(
+            staged.and_then(|staged| staged.install(storage, dir, first)),
+            dir,
+            "cannot store the state of the producers in the remote tier",
+        )
     }
 }

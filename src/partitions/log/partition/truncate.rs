@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::partition_log::{PartitionLog, remove_files};
 use crate::directory::checkpoint::{self, PartitionMetadata};
-use crate::producers::expiry_marker::EXPIRY_MARKER;
+use crate::producers::expiry_marker::{EXPIRY_MARKER, ExpiryMarker};
 use crate::producers::producer_recovery::{ProducerSnapshots, StagedSnapshot};
 use crate::producers::producer_state_manager::ProducerStateManager;
 use crate::segment::log_segment::LogSegment;
@@ -41,13 +41,10 @@ impl PartitionLog {
             .first()
             .is_none_or(|first| offset < first.base_offset())
         {
-            let mut earlier = ProducerStateManager::default();
-            if self.is_tiered {
-                earlier = self
-                    .producers_before(self.first_base_offset())?
-                    .before(offset);
-                earlier.add_missing(self.producers.before(offset));
-            }
+            let earlier = match self.is_tiered {
+                true => self.inherited_producers(offset)?,
+                false => ProducerStateManager::default(),
+            };
             self.reset(offset, earlier)?;
             return Ok(true);
         }
@@ -127,9 +124,8 @@ impl PartitionLog {
         self.has_synced_early = false;
         // The new segment must not be found together with any state of the old log.
         ProducerSnapshots::find(&*storage, &self.dir)?.remove_beyond(Offset(-1))?;
-        if std::mem::take(&mut self.stored_expiry).offset > Offset::ZERO {
-            remove_files(&*storage, &[self.dir.join(EXPIRY_MARKER)])?;
-        }
+        remove_files(&*storage, &[self.dir.join(EXPIRY_MARKER)])?;
+        self.stored_expiry = ExpiryMarker::default();
         self.epochs.clear();
         self.epochs_dirty = true;
         self.write_epochs()?;
@@ -143,6 +139,10 @@ impl PartitionLog {
         self.snapshot_offset = snapshot_offset;
         // Without this sync, the old log could reappear after a crash.
         storage.sync_dir(&self.dir)?;
+        if self.metadata_dirty {
+            // The log may never have been flushed, and no flush follows before its first record.
+            storage.sync_dir(self.parent_directory())?;
+        }
         (self.flushed, self.durable) = (offset, offset);
         Ok(())
     }

@@ -3,8 +3,9 @@
 //! A batch does not show when it was appended, so a replay takes its producer for an active one. But batches are appended in offset order, so the
 //! expired producers are those that wrote last below one offset. A leader sends that position to its followers, and each replica stores it.
 //!
-//! The file has `DEM`, the format (1), the topic id, the offset, the leader epoch and a CRC-32C. It is overwritten in place and is not synced, because an
-//! older marker only keeps more producers. The epoch makes a marker harmless for the batches that follow a truncation.
+//! The file has `DEM`, the format (1), the topic id, the offset, the leader epoch and a CRC-32C. It is overwritten in place. A higher marker is not synced,
+//! because the older one only keeps more producers. The epoch makes a marker harmless for the batches that follow a truncation, but only while the log has
+//! their epochs. A lower marker is therefore synced.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -40,6 +41,14 @@ impl Default for ExpiryMarker {
 }
 
 impl ExpiryMarker {
+    /// The marker for the batches below `offset`, in a log with these epochs.
+    pub(crate) fn at(offset: Offset, epochs: &LeaderEpochCache, log_start: Offset) -> Self {
+        // A batch below the log start is not from a later epoch than the first one that remains.
+        let epoch = epochs.epoch_of(offset.plus(-1).max(log_start));
+        let epoch = epoch.unwrap_or(LeaderEpoch(i32::MAX));
+        Self { offset, epoch }
+    }
+
     /// The part of the marker that applies to a log with these epochs.
     pub(crate) fn within(self, epochs: &LeaderEpochCache) -> Self {
         let mut entries = epochs.entries().iter();
@@ -89,10 +98,16 @@ impl PartitionLog {
     /// Removes the producers whose time of last activity passes a test, unless they have an open transaction. Blocks on disk I/O.
     pub(crate) fn expire_producers_if(&mut self, expires: impl FnMut(TimestampMs) -> bool) {
         let offset = self.producers.expire_if(expires).min(self.log_end);
-        // A batch below the log start is not from a later epoch than the first one that remains.
-        let epoch = self.epoch_of(offset.plus(-1).max(self.log_start));
-        let epoch = epoch.unwrap_or(LeaderEpoch(i32::MAX));
-        self.adopt_expiry(ExpiryMarker { offset, epoch });
+        self.adopt_expiry(ExpiryMarker::at(offset, &self.epochs, self.log_start));
+    }
+
+    /// Durably expires the producers that wrote last below `end`. Call it before damaged batches below the log start are discarded. A replay without
+    /// those batches would expect old sequence numbers, and reject the producers' next batches.
+    pub(crate) fn expire_before_loss(&mut self, end: Offset) -> io::Result<()> {
+        let marker = ExpiryMarker::at(end, &self.epochs, self.log_start);
+        self.producers.raise_expiry_marker(marker);
+        self.on_changed();
+        Appender::new(self).store_expiry(true)
     }
 
     /// See `Appender::adopt_expiry`.
@@ -118,21 +133,28 @@ impl Appender<'_> {
         if self.is_expiry_stored() {
             return;
         }
-        let (storage, path) = (Arc::clone(&self.storage), self.dir.join(EXPIRY_MARKER));
+        let is_lowered = self.expiry_marker().offset < self.stored_expiry.offset;
+        // After an error, `LogTask::ProducerExpiry` stays due.
+        if let Err(error) = self.store_expiry(is_lowered) {
+            dohle_base::debug!(partition = %self.topic_partition, %error, "cannot store the producer expiry marker; retrying");
+        }
+    }
+
+    fn store_expiry(&mut self, is_durable: bool) -> io::Result<()> {
+        let (storage, dir) = (Arc::clone(&self.storage), Arc::clone(&self.dir));
         let marker = self.expiry_marker();
         let bytes = marker.encode(self.topic_id());
-        let written = self.create_directory().and_then(|()| {
-            self.unlocked(|| {
-                let file = storage.open(&path, OpenMode::Create)?;
-                file.write_at(&mut [IoSlice::new(&bytes)], 0)
-            })
-        });
-        match written {
-            Ok(()) => self.stored_expiry = marker,
-            // `LogTask::ProducerExpiry` stays due.
-            Err(error) => {
-                dohle_base::debug!(partition = %self.topic_partition, %error, "cannot store the producer expiry marker; retrying");
+        self.create_directory()?;
+        self.unlocked(|| {
+            let file = storage.open(&dir.join(EXPIRY_MARKER), OpenMode::Create)?;
+            file.write_at(&mut [IoSlice::new(&bytes)], 0)?;
+            if is_durable {
+                file.sync_data()?;
+                storage.sync_dir(&dir)?;
             }
-        }
+            Ok(())
+        })?;
+        self.stored_expiry = marker;
+        Ok(())
     }
 }

@@ -223,8 +223,20 @@ impl Replayed {
     }
 
     /// Returns the range's entries for the transaction index. `index` has the segment's previous entries.
-    pub(crate) fn on_damage(&mut self, lost: &LostRange, index: &[AbortedTxn]) -> Vec<AbortedTxn> {
-        let first = lost.offsets.start;
+    pub(crate) fn on_damage(
+        &mut self,
+        lost: &LostRange,
+        index: &[AbortedTxn],
+        (epochs, log_start): (&LeaderEpochCache, Offset),
+    ) -> Vec<AbortedTxn> {
+        let Range { start: first, end } = lost.offsets;
+        if end <= log_start {
+            // No repair restores deleted batches: see `expire_before_loss`.
+            let aborted = lost.replay(&mut self.state, index);
+            self.state
+                .raise_expiry_marker(ExpiryMarker::at(end, epochs, log_start));
+            return aborted;
+        }
         // The marker of any open transaction may be among the damaged batches.
         let open = self.state.first_undecided_offset();
         self.unknown_from
@@ -245,7 +257,8 @@ impl Replayed {
                 WalkStep::Damage(start, end) => {
                     let lost = LostRange::read(&*segment.file(sources.storage)?, start, end)?;
                     let index = segment.verified_aborted(sources.storage)?;
-                    aborted.extend(self.on_damage(&lost, &index.unwrap_or_default()));
+                    let log = (sources.epochs, sources.log_start);
+                    aborted.extend(self.on_damage(&lost, &index.unwrap_or_default(), log));
                 }
                 WalkStep::Batches(batches) => {
                     let wanted = batches.iter().filter(|batch| {
@@ -268,6 +281,8 @@ pub(crate) struct Sources<'a> {
     pub(crate) snapshots: &'a ProducerSnapshots<'a>,
     pub(crate) epochs: &'a LeaderEpochCache,
     pub(crate) log_start: Offset,
+    /// The start of a replay that finds no snapshot.
+    pub(crate) replay_start: Offset,
     pub(crate) expiry: ExpiryMarker,
 }
 
@@ -281,7 +296,7 @@ impl Sources<'_> {
         let (mut state, from) = self
             .snapshots
             .load(offset)?
-            .unwrap_or((ProducerStateManager::default(), self.log_start));
+            .unwrap_or((ProducerStateManager::default(), self.replay_start));
         state.set_expiry_marker(self.expiry.within(self.epochs));
         let mut producers = Replayed::from(state);
         let first = segments
@@ -327,7 +342,8 @@ impl PartitionLog {
             storage: &*self.storage,
             snapshots,
             epochs: &self.epochs,
-            log_start: self.replay_start(),
+            log_start: self.log_start,
+            replay_start: self.replay_start(),
             expiry: self.expiry_marker(),
         };
         sources.producers_at(&self.segments, offset)
@@ -336,6 +352,21 @@ impl PartitionLog {
     pub(crate) fn producers_before(&self, offset: Offset) -> io::Result<ProducerStateManager> {
         let snapshots = ProducerSnapshots::find(&*self.storage, &self.dir)?;
         Ok(self.replayed_producers(&snapshots, offset)?.0.state)
+    }
+
+    /// The producer state that a log starting at `offset` cannot rebuild from its own batches. Blocks on disk I/O.
+    pub(crate) fn inherited_producers(&self, offset: Offset) -> io::Result<ProducerStateManager> {
+        let mut inherited = self.producers.before(offset);
+        // Later batches have displaced a producer's earlier state in memory. A truncation of those batches makes that state current again.
+        if inherited.len() < self.producers.len() {
+            let snapshots = ProducerSnapshots::find(&*self.storage, &self.dir)?;
+            let stored_at = offset.max(self.first_base_offset());
+            let (stored, _) = self.replayed_producers(&snapshots, stored_at)?;
+            if stored.unknown_from.is_none() {
+                inherited.add_missing(stored.state.before(offset));
+            }
+        }
+        Ok(inherited)
     }
 
     /// Whether the producer state lacks batches because of damage. Appends could then miss a duplicate.
@@ -379,13 +410,14 @@ impl PartitionLog {
             storage: &*self.storage,
             snapshots: &snapshots,
             epochs: &self.epochs,
-            log_start: self.replay_start(),
+            log_start: self.log_start,
+            replay_start: self.replay_start(),
             expiry: self.expiry_marker(),
         };
         // Replay from the newest snapshot, because a transaction may have begun long before the damage. The earlier segments were indexed correctly.
         let newest = snapshots
             .load(self.log_end)?
-            .map_or(sources.log_start, |(_, offset)| offset);
+            .map_or(sources.replay_start, |(_, offset)| offset);
         let first = self
             .segments
             .partition_point(|segment| segment.base_offset() <= newest)
@@ -404,6 +436,7 @@ impl PartitionLog {
             }
             sources.rebuild_aborted(segment, &mut producers)?;
         }
+        self.storage.sync_dir(&self.dir)?;
         Ok(producers)
     }
 }

@@ -83,8 +83,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<ProducerStateManager> {
     decode_parts(bytes, &[])
 }
 
-/// Returns `None` for a corrupt snapshot. The state is then rebuilt from an earlier point.
-pub(super) fn decode_parts(bytes: &[u8], earlier: &[u8]) -> Option<ProducerStateManager> {
+/// The entries in Kafka's format, or `None` for a corrupt snapshot.
+pub(crate) fn entries(bytes: &[u8]) -> Option<impl Iterator<Item = (ProducerId, ProducerEntry)>> {
     let [v0, v1, c0, c1, c2, c3, n0, n1, n2, n3] = *bytes.first_chunk::<HEAD_BYTES>()?;
     let crc = u32::from_be_bytes([c0, c1, c2, c3]);
     if i16::from_be_bytes([v0, v1]) != VERSION || crc32c::crc32c(bytes.get(6..)?) != crc {
@@ -92,13 +92,16 @@ pub(super) fn decode_parts(bytes: &[u8], earlier: &[u8]) -> Option<ProducerState
     }
     let count = usize::try_from(i32::from_be_bytes([n0, n1, n2, n3])).ok()?;
     let (entries, rest) = bytes.get(HEAD_BYTES..)?.as_chunks::<ENTRY_BYTES>();
-    if entries.len() != count || !rest.is_empty() {
-        return None;
-    }
+    (entries.len() == count && rest.is_empty())
+        .then(|| entries.iter().map(|bytes| decode_entry(bytes)))
+}
+
+/// Returns `None` for a corrupt snapshot. The state is then rebuilt from an earlier point.
+pub(super) fn decode_parts(bytes: &[u8], earlier: &[u8]) -> Option<ProducerStateManager> {
+    let entries = entries(bytes)?;
     let (earlier, now) = (earlier_batches::Entries::of(bytes, earlier), now());
     let mut activities = earlier.activities().peekable();
-    let mut state = ProducerStateManager::from_producers(entries.iter().map(|bytes| {
-        let (id, entry) = decode_entry(bytes);
+    let mut state = ProducerStateManager::from_producers(entries.map(|(id, entry)| {
         let mut producer = Producer::new(entry, now);
         // Kafka and earlier releases store no idle time.
         if let Some(stored) = activities.next_if(|stored| stored.producer == id) {

@@ -88,6 +88,14 @@ impl Producer {
             holding: None,
         }
     }
+
+    fn is_only_from(&self, offset: Offset) -> bool {
+        match self.entry.batches.first() {
+            Some(oldest) => oldest.last_offset >= offset,
+            // A producer without batches has only the epoch of its last marker.
+            None => (offset..UNKNOWN_OFFSET).contains(&self.last_offset),
+        }
+    }
 }
 
 impl Clone for Producer {
@@ -271,10 +279,12 @@ impl ProducerStateManager {
         self.len() - self.memory.with_client
     }
 
-    /// The producer state that a log starting at `offset` cannot rebuild from its own batches. The result has no open transactions: those that began
+    /// The producers whose retained state reaches below `offset`, without their later batches. The result has no open transactions: those that began
     /// below the start of a tiered log are complete, and later ones are in the log's batches.
     pub(crate) fn before(&self, offset: Offset) -> Self {
-        Self::from_producers(self.producers.iter().filter_map(|(id, producer)| {
+        let known = self.producers.iter();
+        let known = known.filter(|(_, producer)| !producer.is_only_from(offset));
+        Self::from_producers(known.map(|(id, producer)| {
             let mut earlier = Producer::clone(producer);
             let entry = &mut earlier.entry;
             entry.batches.0.retain(|batch| batch.last_offset < offset);
@@ -286,11 +296,14 @@ impl ProducerStateManager {
             {
                 earlier.last_offset = last.last_offset;
             }
-            // A producer without batches has only the epoch of its last marker.
-            let is_marker_before = !(offset..UNKNOWN_OFFSET).contains(&producer.last_offset);
-            (!entry.batches.is_empty() || producer.entry.batches.is_empty() && is_marker_before)
-                .then_some((*id, earlier))
+            (*id, earlier)
         }))
+    }
+
+    /// Whether a producer is known, but none of its retained state is from below `offset`.
+    pub(crate) fn is_only_from(&self, id: ProducerId, offset: Offset) -> bool {
+        self.producer(id)
+            .is_some_and(|producer| producer.is_only_from(offset))
     }
 
     /// Adds the producers that only `earlier` knows. `earlier` must be a result of `before`.
@@ -526,6 +539,18 @@ impl ProducerStateManager {
         }
     }
 
+    /// Ends the open transactions that have no batch at or after `offset`.
+    pub(crate) fn end_transactions_below(&mut self, offset: Offset) {
+        for (_, id) in self.open_transactions() {
+            if self
+                .producer(id)
+                .is_some_and(|producer| producer.last_offset < offset)
+            {
+                self.end_transaction(id);
+            }
+        }
+    }
+
     /// Records the sequence numbers of a damaged batch, if they continue those of its producer. No other field of the batch is trusted.
     pub(crate) fn record_if_next(&mut self, header: &BatchHeader) {
         let Some(entry) = self.entry(header.producer_id) else {
@@ -580,6 +605,13 @@ impl ProducerStateManager {
                     || producer.entry.current_txn_first_offset.is_some()
             });
             self.shrink();
+        }
+    }
+
+    /// Like `set_expiry_marker`, but ignores a lower marker.
+    pub(crate) fn raise_expiry_marker(&mut self, marker: ExpiryMarker) {
+        if marker.offset > self.expiry.offset {
+            self.set_expiry_marker(marker);
         }
     }
 

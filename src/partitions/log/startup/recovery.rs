@@ -141,6 +141,7 @@ fn open_files(
         snapshots: &snapshots,
         epochs: &epochs,
         log_start,
+        replay_start: log_start,
         expiry,
     };
     let (producers, snapshot_offset) = match recovered {
@@ -187,6 +188,8 @@ struct OpeningLog<'a> {
     open: &'a OpenLog,
     contents: FolderContents<'a>,
     epochs: LeaderEpochCache,
+    /// The checkpoint's epochs, if the log start had passed the manifest's end. The epochs between the two offsets are then unknown.
+    epochs_after_gap: Option<LeaderEpochCache>,
     are_epochs_changed: bool,
 }
 
@@ -198,9 +201,12 @@ impl<'a> OpeningLog<'a> {
         mut contents: FolderContents<'a>,
     ) -> Self {
         let in_file = std::mem::take(&mut contents.checkpointed_epochs);
-        let mut epochs = in_file.clone();
+        let (mut epochs, mut epochs_after_gap) = (in_file.clone(), None);
         // The epoch checkpoint has no checksum, so the manifest takes precedence for the offsets that it covers.
         if let Some(manifest) = &contents.manifest {
+            if (epochs.first()).is_some_and(|(_, start)| *start > manifest.end()) {
+                epochs_after_gap = Some(LeaderEpochCache::new(epochs.clone()));
+            }
             epochs.retain(|(_, start)| *start >= manifest.end());
             epochs.splice(..0, manifest.epochs.iter().copied());
         }
@@ -222,6 +228,7 @@ impl<'a> OpeningLog<'a> {
             open,
             are_epochs_changed: trimmed(epochs.clone()) != trimmed(in_file),
             epochs: LeaderEpochCache::new(epochs),
+            epochs_after_gap,
             contents,
         }
     }
@@ -277,6 +284,7 @@ impl<'a> OpeningLog<'a> {
             dir: self.dir,
             open: self.open,
             recorded_epochs: &self.epochs,
+            unlisted_epochs: self.epochs_after_gap.as_ref().unwrap_or(&self.epochs),
             epochs: self.epochs.clone(),
             producers: Replayed::default(),
             expiry: self.contents.expiry,
@@ -299,7 +307,14 @@ impl<'a> OpeningLog<'a> {
             epochs, producers, ..
         } = recovery;
         self.epochs = epochs;
-        self.contents.snapshots = ProducerSnapshots::find(self.storage, self.dir)?;
+        let contents = &mut self.contents;
+        contents.snapshots = ProducerSnapshots::find(self.storage, self.dir)?;
+        // A rebuilt index can have other entries, for example after a truncation. With the old checksums, it would count as damaged.
+        let mut closed = contents.segments.iter().skip(first).rev().skip(1);
+        contents.is_manifest_stale |= closed.any(|segment| {
+            let listed = contents.summary_of(segment);
+            listed.is_some_and(|listed| listed != segment.manifest_summary())
+        });
         Ok((end, producers))
     }
 
@@ -345,6 +360,7 @@ impl<'a> OpeningLog<'a> {
                     snapshots: &contents.snapshots,
                     epochs: &self.epochs,
                     log_start: self.open.log_start,
+                    replay_start: self.open.log_start,
                     expiry: contents.expiry,
                 };
                 let (mut producers, _) = sources.producers_at(earlier, segment.base_offset())?;

@@ -41,6 +41,8 @@ pub(crate) struct Recovery<'a> {
     pub(crate) durable_end: Offset,
     /// The epochs from the manifest and the checkpoint.
     pub(crate) recorded_epochs: &'a LeaderEpochCache,
+    /// Those with which the batches after the manifest's end must agree.
+    pub(crate) unlisted_epochs: &'a LeaderEpochCache,
     pub(crate) epochs: LeaderEpochCache,
     /// The producer state as of the batch being read.
     pub(crate) producers: Replayed,
@@ -83,6 +85,7 @@ impl Recovery<'_> {
             snapshots: found,
             epochs: self.recorded_epochs,
             log_start: self.open.log_start,
+            replay_start: self.open.log_start,
             expiry: self.expiry,
         };
         (self.producers, _) = sources.producers_at(segments, from)?;
@@ -236,7 +239,7 @@ impl Recovery<'_> {
                 start,
                 end,
                 previous_epoch: self.last_epoch,
-                epochs: self.recorded_epochs,
+                epochs: self.unlisted_epochs,
                 epochs_known_below: recovery_point,
                 is_dense_tail: self.is_dense
                     && next_base.is_none()
@@ -314,7 +317,8 @@ impl Recovery<'_> {
 
     fn on_damage(&mut self, segment: &mut LogSegment, start: Point, end: Point) -> io::Result<()> {
         let lost = LostRange::read(&*segment.file(self.storage)?, start, end)?;
-        for aborted in self.producers.on_damage(&lost, &self.old_index) {
+        let log = (self.recorded_epochs, self.open.log_start);
+        for aborted in self.producers.on_damage(&lost, &self.old_index, log) {
             segment.record_aborted(self.storage, aborted)?;
         }
         self.last_end = None;

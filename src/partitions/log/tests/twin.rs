@@ -4,6 +4,7 @@
 //! `DOHLE_TWIN_SEEDS` and `DOHLE_FAILURE_SEEDS` set the number of seeds, and `DOHLE_TWIN_SEED` the first one.
 
 mod calls;
+mod failures;
 mod history;
 mod kinds;
 mod node;
@@ -14,13 +15,24 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use rand::RngExt;
+
 use self::kinds::Kind;
 use self::operations::Run;
 use dohle_base::disk::fault::FailurePoint;
 
 const MAX_FAILURES: usize = 200;
-/// In these runs, a truncation reopens a repaired segment, or retention deletes one.
-const REGRESSION_SEEDS: [u64; 4] = [203, 1749, 752, 924];
+/// Runs with rare sequences of operations. They depend on `Kind::WEIGHTS`.
+const REGRESSION_SEEDS: &[u64] = &[
+    203, 1749, // A truncation reopens a repaired segment.
+    752, 924, // Retention deletes a repaired segment.
+    320, 1738, // A moved or restored log loses all of a producer's later batches.
+    359,
+    415, // A truncation removes the last batch of a producer whose earlier ones are compacted.
+    290, 736,  // Recovery rebuilds an index with other entries.
+    1218, // A reset follows an unsynced expiry marker.
+    725,  // An empty log moves.
+];
 
 fn seeds(variable: &str, default: u64) -> Range<u64> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse().unwrap());
@@ -46,7 +58,7 @@ impl Failures {
 fn twins_are_indistinguishable_after_every_operation() {
     let mut effective = BTreeMap::<Kind, usize>::new();
     let mut failures = Failures::default();
-    for seed in seeds("DOHLE_TWIN_SEEDS", 32).chain(REGRESSION_SEEDS) {
+    for seed in seeds("DOHLE_TWIN_SEEDS", 32).chain(REGRESSION_SEEDS.iter().copied()) {
         failures.catch(|| {
             let mut run = Run::new(seed, seed % 2 == 1);
             for _ in 0..70 {
@@ -65,6 +77,55 @@ fn twins_are_indistinguishable_after_every_operation() {
             assert!(effective[&kind] >= 5, "{kind:?} rarely has an effect");
         }
     }
+}
+
+#[test]
+fn twins_are_indistinguishable_after_interrupted_operations() {
+    let (mut interrupted, mut failures) = (BTreeMap::<Kind, usize>::new(), Failures::default());
+    for seed in seeds("DOHLE_TWIN_SEEDS", 64) {
+        failures.catch(|| {
+            let mut run = Run::new(seed, seed % 2 == 1);
+            run.vary_weights();
+            let interruption_rate = [0.0, 0.2, 0.5][seed as usize % 3];
+            for _ in 0..60 {
+                let kind = run.random_kind();
+                if Kind::FALLIBLE.contains(&kind) && run.random.random_bool(interruption_rate) {
+                    *interrupted.entry(kind).or_default() +=
+                        usize::from(run.perform_interrupted(kind));
+                    run.check();
+                } else if run.perform(kind) && kind != Kind::Append {
+                    run.check();
+                }
+            }
+        });
+    }
+    assert_eq!(failures.0, 0, "failed runs");
+    println!("{interrupted:?}");
+    if std::env::var("DOHLE_TWIN_SEED").is_err() {
+        for kind in Kind::FALLIBLE {
+            assert!(interrupted[&kind] > 0, "{kind:?} is never interrupted");
+        }
+    }
+}
+
+#[test]
+fn twins_are_indistinguishable_after_a_late_repair() {
+    let mut failures = Failures::default();
+    for seed in seeds("DOHLE_TWIN_SEEDS", 64) {
+        failures.catch(|| {
+            let mut run = Run::new(seed, seed % 2 == 1);
+            run.vary_weights();
+            for _ in 0..4 {
+                for _ in 0..15 {
+                    let kind = run.random_kind();
+                    run.perform(kind);
+                }
+                run.repair_late();
+                run.check();
+            }
+        });
+    }
+    assert_eq!(failures.0, 0, "failed runs");
 }
 
 #[test]

@@ -271,7 +271,7 @@ impl SimNode {
                     log_start: start,
                     cut: Some(Truncation::StartAgain(
                         start,
-                        partition.export_producers(start),
+                        partition.export_producers(start).ok()?,
                     )),
                     is_confirmed: !self.is_old_release,
                 });

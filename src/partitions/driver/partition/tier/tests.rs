@@ -140,9 +140,9 @@ fn a_replica_that_skipped_the_tiered_records_recognizes_a_retry() {
     let old = leader(2);
     old.append(&batch, AppendOrigin::Client, false, NOW)
         .unwrap();
-    assert_eq!(old.export_producers(Offset(3)), None);
+    assert_eq!(old.export_producers(Offset(3)).unwrap(), None);
     set_head(&old, 0, 3, 0);
-    let producers = old.export_producers(Offset(3)).unwrap();
+    let producers = old.export_producers(Offset(3)).unwrap().unwrap();
 
     for restarts_as_leader in [false, true] {
         let new = leader(0);

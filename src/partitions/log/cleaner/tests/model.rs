@@ -162,7 +162,16 @@ impl Model {
         (first_dirty, cleaned_to, read_to): (i64, i64, i64),
         high_watermark: i64,
         now: i64,
+        found: &[ModelBatch],
     ) {
+        // Which earlier header of these producers must stay is checked by `tests/twin.rs`.
+        let uncommitted = self
+            .batches
+            .iter()
+            .filter(|batch| batch.last >= high_watermark);
+        let uncommitted: Vec<u8> = uncommitted
+            .filter_map(|batch| Some(batch.producer?.0))
+            .collect();
         let mut latest: HashMap<u8, i64> = HashMap::new();
         let dirty = first_dirty..cleaned_to;
         let data = |batch: &&ModelBatch| batch.kind != Kind::Marker && !self.is_aborted(batch);
@@ -206,12 +215,14 @@ impl Model {
                     batch.horizon = Some(now + DELETE_RETENTION);
                 }
             }
-            let is_last_of_producer =
-                id.and_then(|id| self.producers.get(&id))
-                    .is_some_and(|(_, last)| match last {
-                        Some(last) => *last == batch.last,
-                        None => batch.kind == Kind::Marker,
-                    });
+            let is_last_of_producer = id.is_some_and(|id| match self.producers.get(&id) {
+                None => false,
+                Some(_) if uncommitted.contains(&id) => {
+                    found.iter().any(|kept| kept.base == batch.base)
+                }
+                Some((_, Some(last))) => *last == batch.last,
+                Some((_, None)) => batch.kind == Kind::Marker,
+            });
             if batch.records.is_empty() {
                 (batch.codec, batch.horizon) = (0, None);
                 if !is_last_of_producer && batch.last + 1 != high_watermark {
@@ -402,8 +413,12 @@ impl Life {
         assert!(cleaned_to <= active.0);
         // The cleaner reads the whole segment, even if the map covers only a part of it.
         let read_to = bases.iter().find(|base| base.0 >= cleaned_to).unwrap().0;
-        self.model
-            .clean((first_dirty, cleaned_to, read_to), bound, now);
+        self.model.clean(
+            (first_dirty, cleaned_to, read_to),
+            bound,
+            now,
+            &batches_of(&self.log),
+        );
     }
 
     fn truncate(&mut self, offset: i64) {

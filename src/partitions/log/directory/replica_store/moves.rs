@@ -37,7 +37,7 @@ impl ReplicaStore {
         let start = log.log_start_offset();
         let created = future.ensure_made().and_then(|()| {
             future.is_tiered = log.is_tiered;
-            future.reset(start, log.producers.before(start))
+            future.reset(start, log.inherited_producers(start)?)
         });
         if let Err(error) = created {
             // Startup would resume the move from this directory.

@@ -90,7 +90,7 @@ fn retries_are_recognized_after_a_truncation() {
 #[test]
 fn a_replica_that_starts_after_the_tier_recognizes_retries() {
     let ((_, leader), (disk, mut replica)) = (written(6), written(0));
-    let producers = leader.export_producers(Offset(6));
+    let producers = leader.export_producers(Offset(6)).unwrap();
     for _ in 0..2 {
         replica.reset_with_snapshot(Offset(6), &producers).unwrap();
     }

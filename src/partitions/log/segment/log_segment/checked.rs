@@ -93,14 +93,23 @@ impl LogSegment {
         state.is_changed = false;
         SegmentEntry {
             blocks: state.blocks.clone(),
-            summary: Some(Summary {
-                largest: self.confirmed_largest(),
-                indexes: state.index_checksums,
-                aborted: self
-                    .aborted
-                    .checksum()
-                    .filter(|_| state.damaged_index != Some(".txnindex")),
-            }),
+            summary: Some(self.summary_with(&state)),
+        }
+    }
+
+    /// What the manifest must list for this segment, once it is closed.
+    pub(crate) fn manifest_summary(&self) -> Summary {
+        self.summary_with(&self.state())
+    }
+
+    fn summary_with(&self, state: &SegmentState) -> Summary {
+        Summary {
+            largest: self.confirmed_largest(),
+            indexes: state.index_checksums,
+            aborted: self
+                .aborted
+                .checksum()
+                .filter(|_| state.damaged_index != Some(".txnindex")),
         }
     }
 

@@ -3,6 +3,7 @@
 use rand::RngExt;
 use rand::rngs::StdRng;
 
+use crate::PartitionLog;
 use crate::integrity::verify::now;
 use dohle_base::types::{
     AppendOrigin, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs,
@@ -56,6 +57,10 @@ pub struct History {
     pub expired_below: Offset,
     /// A log must have forgotten them.
     pub forgotten_below: Offset,
+    /// Damaged batches below the log start were discarded. An open transaction may then seem to begin with its producer's previous one.
+    pub may_lack_markers: bool,
+    /// A snapshot may have lost its second file, which has the offsets of markers. The expiry marker then keeps their producers.
+    pub may_lack_offsets: bool,
     pub has_clock_fallen: bool,
     /// Older producers rarely write again.
     pub generation: i64,
@@ -95,11 +100,30 @@ impl History {
         })
     }
 
+    /// Whether a truncation keeps the markers on which the cleaner has acted. A coordinator would repeat such a marker, but this history would choose
+    /// the outcome again.
+    pub fn keeps_cleaned_outcomes(&self, end: Offset) -> bool {
+        let cleaned = self.batches.iter().filter(|batch| {
+            batch.commits.is_none() && batch.header.base_offset < self.compacted_below
+        });
+        cleaned
+            .filter_map(|batch| self.marker_after(&batch.header))
+            .all(|marker| marker.header.base_offset < end)
+    }
+
     /// Every replica must recognize a retry of the batches from this offset on.
     pub fn remembered_from(&self) -> Offset {
         self.tiered_from
             .unwrap_or(self.start)
             .max(self.expired_below)
+    }
+
+    /// Gives a log that was just opened the state of its remote tier, which the metadata has.
+    pub fn apply_tier(&self, log: &mut PartitionLog) {
+        if self.tiered_from.is_some() {
+            log.set_tiered(true);
+            log.advance_log_start(self.start);
+        }
     }
 
     /// Drops or confirms batches, until the history ends like the log.
@@ -108,13 +132,9 @@ impl History {
         let confirmed = self.attempted.extract_if(.., |batch| is_below(batch));
         self.batches.extend(confirmed);
         if end < self.end {
-            let count = self.batches.len();
             self.batches.retain(is_below);
             // The snapshot at the log start has only the batches that were among a producer's last five before the truncation.
             self.thinned_below = self.thinned_below.max(self.start);
-            if count - self.batches.len() >= 5 {
-                self.expired_below = self.expired_below.max(self.start);
-            }
             self.attempted.clear();
             self.epoch += 1;
         }
@@ -185,7 +205,7 @@ impl History {
         true
     }
 
-    fn next_sequence(&self, id: ProducerId) -> (ProducerEpoch, i32) {
+    pub fn next_sequence(&self, id: ProducerId) -> (ProducerEpoch, i32) {
         let Some(last) = self.of(id).next_back() else {
             return (ProducerEpoch(0), 0);
         };

@@ -67,6 +67,29 @@ impl Kind {
         ]
     };
 
+    pub const WHILE_DAMAGED: [Kind; 17] = {
+        use Kind::*;
+        [
+            Replicate,
+            Replicate,
+            NewEpoch,
+            Roll,
+            Flush,
+            Journal,
+            HighWatermark,
+            Checkpoint,
+            ResumePoint,
+            Truncate,
+            DeleteRecords,
+            Retain,
+            Clock,
+            CleanRestart,
+            Crash,
+            PowerFailure,
+            Recover,
+        ]
+    };
+
     pub const FALLIBLE: [Kind; 17] = {
         use Kind::*;
         [

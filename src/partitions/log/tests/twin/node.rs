@@ -62,6 +62,11 @@ impl Node {
     }
 
     pub fn start(disk: CrashStorage, at: usize, config: &LogConfig) -> Self {
+        Self::try_start(disk, at, config).unwrap()
+    }
+
+    /// If both directories have the log, uses the one at index `preferred`.
+    pub fn try_start(disk: CrashStorage, preferred: usize, config: &LogConfig) -> io::Result<Self> {
         let faults = FaultStorage::new(Arc::new(disk.clone()));
         let stores = DIRS.map(|dir| {
             let dir = LogDir::new(PathBuf::from(dir), Arc::default());
@@ -72,20 +77,19 @@ impl Node {
             threads: 1,
             progress: &RecoveryProgress::default(),
         };
-        let mut log = None;
-        for (index, store) in stores.iter().enumerate() {
-            for mut found in store.load(&opening).unwrap() {
-                match index == at && !found.is_future {
-                    true => log = Some(found.log),
-                    false => store.delete(&mut found.log, now()).unwrap(),
+        let (mut log, mut at) = (None, preferred);
+        for index in [preferred, 1 - preferred] {
+            for mut found in stores[index].load(&opening).map_err(io::Error::other)? {
+                match log.is_none() && !found.is_future {
+                    true => (log, at) = (Some(found.log), index),
+                    false => stores[index].delete(&mut found.log, now())?,
                 }
             }
         }
         let name = TopicPartition::new("t", 0);
-        let mut log =
-            log.unwrap_or_else(|| stores[at].make(&name, TOPIC_ID, config.clone()).unwrap());
+        let mut log = log.map_or_else(|| stores[at].make(&name, TOPIC_ID, config.clone()), Ok)?;
         log.require_verification();
-        Self {
+        Ok(Self {
             disk,
             faults,
             stores,
@@ -93,7 +97,7 @@ impl Node {
             journal: None,
             log,
             cut: None,
-        }
+        })
     }
 
     pub fn store(&self) -> &ReplicaStore {
@@ -174,7 +178,7 @@ impl Node {
         std::mem::swap(&mut self.log, &mut copy);
         (self.at, self.journal) = (1 - self.at, None);
         to.finish_promotion((&mut copy, from), now())
-            .inspect_err(|_| self.disk.sync_dir(Path::new(DIRS[self.at])).unwrap())
+            .inspect_err(|_| drop(self.disk.sync_dir(Path::new(DIRS[self.at]))))
     }
 
     /// Repairs all damage from `source`.
@@ -196,7 +200,7 @@ impl Node {
 /// Makes `copy` follow `leader`, for at most `fetches` small fetches.
 pub fn copy_from(leader: &PartitionLog, copy: &mut PartitionLog, fetches: usize) -> io::Result<()> {
     let bounds = leader.bounds_for(copy);
-    copy.align_copy(bounds, leader.producers_for_copy(bounds).as_deref())?;
+    copy.align_copy(bounds, leader.producers_for_copy(bounds)?.as_deref())?;
     copy.adopt_expiry(leader.expiry_marker());
     for _ in 0..fetches {
         let read = leader.read(copy.log_end_offset(), 600, leader.log_end_offset(), true);

@@ -23,6 +23,7 @@ pub fn check(log: &PartitionLog, history: &History) {
     check_committed(log, history, stable);
     for producer in history.producers() {
         check_retries(log, history, producer);
+        check_next_batch(log, history, producer);
         check_late_batch(log, history, producer);
     }
 }
@@ -37,7 +38,8 @@ pub fn check_forgotten(log: &PartitionLog, history: &History) {
                 .header
                 .last_offset()
                 >= history.forgotten_below
-                || entry.current_txn_first_offset.is_some(),
+                || entry.current_txn_first_offset.is_some()
+                || history.may_lack_offsets && entry.batches.is_empty(),
             "expired producer {producer} is revived"
         );
     }
@@ -109,7 +111,7 @@ fn check_last_stable_offset(log: &PartitionLog, history: &History) -> Offset {
         let marker = history.marker_after(header);
         let first = header.base_offset.max(history.start);
         if marker.is_none_or(|marker| marker.header.base_offset >= high_watermark) {
-            lowest = lowest.min(first);
+            lowest = lowest.min([first, history.start][usize::from(history.may_lack_markers)]);
         }
         if marker.is_none() && header.next_offset() > history.start {
             highest = highest.min(first);
@@ -198,7 +200,14 @@ fn check_retries(log: &PartitionLog, history: &History, producer: ProducerId) {
         if header.producer_epoch == epoch && is_retained {
             assert_eq!(retry, Ok(Some(header.base_offset)), "retry of {header:?}");
         }
-        assert_ne!(retry, Ok(None), "a retry of {header:?} is stored twice");
+        // As in Kafka, the epoch of a marker is forgotten after `delete.retention.ms`. Verification then rejects the retry.
+        let is_fenced_by_cleaned = header.producer_epoch < epoch
+            && (history.marker_after(header))
+                .is_some_and(|marker| marker.header.base_offset < history.compacted_below);
+        assert!(
+            retry != Ok(None) || is_fenced_by_cleaned,
+            "a retry of {header:?} is stored twice"
+        );
         if age == 0 && header.producer_epoch == epoch {
             let after = |distance| BatchHeader {
                 base_sequence: header.last_sequence() + distance,
@@ -208,6 +217,27 @@ fn check_retries(log: &PartitionLog, history: &History, producer: ProducerId) {
             assert!(verdict(&after(2)).is_err(), "a gap after {header:?}");
         }
     }
+}
+
+/// A log may forget a producer, but must not remember an earlier state of it.
+fn check_next_batch(log: &PartitionLog, history: &History, producer: ProducerId) {
+    let last = history.of(producer).rfind(|batch| batch.commits.is_none());
+    let Some(last) = last.filter(|_| history.attempted.is_empty()) else {
+        return;
+    };
+    let (producer_epoch, base_sequence) = history.next_sequence(producer);
+    let next = BatchHeader {
+        producer_epoch,
+        base_sequence,
+        ..last.header
+    };
+    let verdict = log.check_producer(
+        &next,
+        None,
+        AppendOrigin::Client,
+        LeaderEpoch(history.epoch),
+    );
+    assert_eq!(verdict, Ok(Checked::Fresh), "the next batch {next:?}");
 }
 
 /// A batch that arrives after its transaction's marker must not start another transaction.

@@ -13,7 +13,6 @@ use super::observations;
 use crate::integrity::verify::{TEST_CLOCK, now};
 use crate::{Appender, CheckpointKind, LeaderBatches, LogConfig};
 use dohle_base::disk::crash::CrashStorage;
-use dohle_base::disk::fault::{EIO, FailurePoint, Op};
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 
@@ -21,8 +20,8 @@ const MINUTE_MS: i64 = 60_000;
 
 /// The random parameters of an operation.
 #[derive(Debug, Default)]
-struct Plan {
-    offset: Offset,
+pub(super) struct Plan {
+    pub(super) offset: Offset,
     flag: bool,
     producers: Vec<u8>,
     silent_since: TimestampMs,
@@ -30,13 +29,15 @@ struct Plan {
 
 pub struct Run {
     seed: u64,
-    random: StdRng,
-    config: LogConfig,
-    node: Node,
-    history: History,
+    pub(super) random: StdRng,
+    pub(super) config: LogConfig,
+    pub(super) node: Node,
+    pub(super) history: History,
     /// The source of repairs.
-    replica: Option<Node>,
-    trace: Vec<String>,
+    pub(super) replica: Option<Node>,
+    pub(super) defers_repair: bool,
+    pub(super) trace: Vec<String>,
+    weights: [(Kind, u32); Kind::WEIGHTS.len()],
 }
 
 impl Drop for Run {
@@ -58,12 +59,27 @@ impl Run {
             config,
             history: History::default(),
             replica: None,
+            defers_repair: false,
             trace: Vec::new(),
+            weights: Kind::WEIGHTS,
+        }
+    }
+
+    /// Omits half of the rare operations, and makes some others frequent. A fault that needs three rare operations in a row is then found much sooner.
+    pub fn vary_weights(&mut self) {
+        for (kind, weight) in &mut self.weights {
+            if !matches!(kind, Kind::Append | Kind::HighWatermark) {
+                *weight = [0, 0, *weight, 8.max(*weight)][self.random.random_range(0..4)];
+            }
+        }
+        if self.random.random() {
+            self.config.compaction.delete_retention_ms = 0;
+            self.node.log.set_config(self.config.clone());
         }
     }
 
     pub fn random_kind(&mut self) -> Kind {
-        let all = Kind::WEIGHTS.iter();
+        let all = self.weights.iter();
         let mut all = all.flat_map(|(kind, weight)| (0..*weight).map(|_| *kind));
         let at = self.random.random_range(0..all.clone().count());
         all.nth(at).unwrap()
@@ -77,81 +93,6 @@ impl Run {
         self.apply(kind, &plan).unwrap();
         self.finish(kind, &plan);
         true
-    }
-
-    /// Continues after the error as the partition driver does. Returns false if the operation has fewer calls.
-    pub fn perform_failing(&mut self, kind: Kind, point: FailurePoint) -> bool {
-        let plan = self.plan(kind).unwrap();
-        self.replica
-            .get_or_insert_with(|| replica_of(&self.node.log, &self.config));
-        let durable = self.node.log.durable_offset();
-        self.node.faults.fail_at(point);
-        let result = self.apply(kind, &plan);
-        self.check_closed();
-        // After a persistent error, the first recovery may fail too.
-        let recovery = self.node.recover();
-        let failed = self.node.faults.take_failed();
-        self.node.faults.heal();
-        let Some(first) = failed.first() else {
-            return false;
-        };
-        self.trace.push(format!(
-            "{point:?} fails {first:?}: {result:?}, then {recovery:?}"
-        ));
-        self.node.recover().unwrap();
-        self.node.settle();
-        let end = self.node.log.log_end_offset();
-        // An unreadable range is damage. Recovery discards it if it is unflushed, and a truncation removes its whole block.
-        if point.errno == EIO && failed.iter().any(|(op, _)| *op == Op::Read) {
-            let history = &mut self.history;
-            (history.thinned_below, history.forgotten_below) = (history.end, Offset::ZERO);
-            history.expired_below = history.expired_below.max(history.start);
-            assert!(end >= durable || !matches!(kind, Kind::Recover | Kind::Repair));
-            if matches!(kind, Kind::Recover | Kind::Repair | Kind::Truncate)
-                && end < self.history.end
-            {
-                self.history.end_at(end);
-            }
-        }
-        let must_complete = matches!(
-            kind,
-            Kind::Reset | Kind::Download | Kind::Repair | Kind::Expire
-        );
-        match result {
-            Ok(()) if kind != Kind::Expire => {}
-            _ if must_complete => self.apply(kind, &plan).unwrap(),
-            _ => {
-                self.accept_partial(kind, &plan);
-                self.check();
-                return true;
-            }
-        }
-        self.finish(kind, &plan);
-        self.check();
-        true
-    }
-
-    /// Whether the operation has an effect, and makes a file call.
-    pub fn uses_files(mut self, kind: Kind) -> bool {
-        self.plan(kind).is_some_and(|plan| {
-            self.node.faults.take_calls();
-            self.apply(kind, &plan).unwrap();
-            !self.node.faults.take_calls().is_empty()
-        })
-    }
-
-    /// A log that needs recovery serves no reader and changes no file.
-    fn check_closed(&mut self) {
-        let Node { log, faults, .. } = &mut self.node;
-        if log.needs_recovery() {
-            faults.take_calls();
-            let (start, end) = (log.log_start_offset(), log.log_end_offset());
-            assert!(log.read(start, 500, end, true).is_err());
-            assert!(
-                log.roll().is_err() && log.begin_flush().is_err() && log.close_clean().is_err()
-            );
-            assert_eq!(faults.take_calls(), []);
-        }
     }
 
     fn between(&mut self, low: Offset, high: Offset) -> Option<Offset> {
@@ -189,7 +130,9 @@ impl Run {
         match kind {
             Kind::Download if self.random.random_bool(0.5) => while self.perform(Kind::Abort) {},
             Kind::Compact | Kind::Retain => {
-                for earlier in [Kind::Commit, Kind::Flush, Kind::HighWatermark] {
+                // A log with unknown producers cannot be a leader.
+                let earlier = [Kind::Commit, Kind::Flush, Kind::HighWatermark].into_iter();
+                for earlier in earlier.skip(self.defers_repair.into()) {
                     self.perform(earlier);
                 }
             }
@@ -197,7 +140,7 @@ impl Run {
         }
     }
 
-    fn plan(&mut self, kind: Kind) -> Option<Plan> {
+    pub(super) fn plan(&mut self, kind: Kind) -> Option<Plan> {
         self.prepare(kind);
         TEST_CLOCK.set(Some(TimestampMs(now().0 + 1000)));
         let (history, log) = (&self.history, &self.node.log);
@@ -225,6 +168,9 @@ impl Run {
                     [high_watermark, start][usize::from(is_unclean)],
                     end.plus(-1),
                 )?;
+                self.history
+                    .keeps_cleaned_outcomes(plan.offset)
+                    .then_some(())?;
             }
             Kind::Reset => {
                 (start < end && history.tiered_from.is_none()).then_some(())?;
@@ -251,7 +197,7 @@ impl Run {
             Kind::Download => {
                 let is_possible = !self.config.cleanup_policy.compact && start < end;
                 (is_possible && history.open_transactions().is_empty()).then_some(())?;
-                plan.producers = log.export_producers(end);
+                plan.producers = log.export_producers(end).unwrap();
                 plan.offset = self.between(end, end.plus(5))?;
             }
             Kind::Restore => (start < end).then_some(())?,
@@ -265,7 +211,8 @@ impl Run {
             }
             Kind::Recover => {
                 log.is_made().then_some(())?;
-                self.replica = Some(replica_of(log, &self.config));
+                self.replica
+                    .get_or_insert_with(|| replica_of(log, &self.config));
                 self.node.log.require_recovery();
             }
             _ => {}
@@ -341,7 +288,7 @@ impl Run {
     }
 
     /// The part of an operation whose file calls may fail.
-    fn apply(&mut self, kind: Kind, plan: &Plan) -> io::Result<()> {
+    pub(super) fn apply(&mut self, kind: Kind, plan: &Plan) -> io::Result<()> {
         let (node, history, offset) = (&mut self.node, &mut self.history, plan.offset);
         let log = &mut node.log;
         match kind {
@@ -412,7 +359,7 @@ impl Run {
     }
 
     /// The rest of an operation that has succeeded.
-    fn finish(&mut self, kind: Kind, plan: &Plan) {
+    pub(super) fn finish(&mut self, kind: Kind, plan: &Plan) {
         let (history, offset) = (&mut self.history, plan.offset);
         match kind {
             Kind::Append | Kind::Commit | Kind::Abort | Kind::Replicate => {
@@ -467,7 +414,7 @@ impl Run {
         self.catch_up();
     }
 
-    fn batch_start(&self, offset: Offset) -> Offset {
+    pub(super) fn batch_start(&self, offset: Offset) -> Offset {
         let mut batches = self.history.batches.iter();
         let holder = batches.find(|batch| batch.header.next_offset() > offset);
         holder
@@ -476,7 +423,7 @@ impl Run {
     }
 
     /// Accepts any state between the one before the operation and the one after it.
-    fn accept_partial(&mut self, kind: Kind, plan: &Plan) {
+    pub(super) fn accept_partial(&mut self, kind: Kind, plan: &Plan) {
         let (start, end) = (
             self.node.log.log_start_offset(),
             self.node.log.log_end_offset(),
@@ -495,15 +442,16 @@ impl Run {
     }
 
     /// The driver's background work after an operation.
-    fn catch_up(&mut self) {
+    pub(super) fn catch_up(&mut self) {
         self.node.settle();
-        if !self.node.log.damage().is_empty() || self.node.log.are_producers_unknown() {
-            let source = self.replica.as_ref().expect("the log is damaged");
+        let source = self.replica.take_if(|_| !self.defers_repair);
+        let log = &self.node.log;
+        if !self.defers_repair && (!log.damage().is_empty() || log.are_producers_unknown()) {
+            let source = source.expect("the log is damaged");
             self.node
                 .repair(&source.log, self.history.high_watermark)
                 .unwrap();
         }
-        self.replica = None;
         self.node.checkpoint(&[CheckpointKind::LogStartOffset]);
     }
 
@@ -526,10 +474,7 @@ impl Run {
             (durable..=highest).contains(&end),
             "the log ends at {end}, but {durable} was durable"
         );
-        if history.tiered_from.is_some() {
-            node.log.set_tiered(true);
-            node.log.advance_log_start(history.start);
-        }
+        history.apply_tier(&mut node.log);
         assert_eq!(
             node.log.log_start_offset(),
             history.start,

@@ -1,5 +1,6 @@
 //! The part of ListOffsets that depends on a partition's remote tier. It amends successful results from the local log.
 
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use dohle_base::cold::join_all;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TimestampMs};
 use dohle_controller::tiers::TierHead;
+use dohle_host::task::spawn_blocking;
 use dohle_partition_driver::partition::Partition;
 use dohle_partition_driver::remote_log::{EARLIER_BATCHES_TAG, PRODUCERS_TAG};
 use dohle_protocol::messages::list_offsets_request::ListOffsetsPartition;
@@ -103,13 +105,31 @@ impl Lookup<'_> {
             && self
                 .ctx
                 .authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER)
-            && let Some(mut producers) = self.partition.export_producers(Offset(result.offset))
+            && result.offset >= 0
+            && let Err(code) = self.add_producers(result).await
         {
+            *result = answer(self.query, Err(code), self.ctx.version);
+        }
+    }
+
+    /// Adds the producer state with which a follower starts at the result's offset.
+    async fn add_producers(
+        &self,
+        result: &mut ListOffsetsPartitionResponse,
+    ) -> Result<(), ErrorCode> {
+        let (partition, offset) = (Arc::clone(&self.partition), Offset(result.offset));
+        let exported = spawn_blocking(move || partition.export_producers(offset)).await;
+        let exported = exported.map_err(io::Error::other).flatten().map_err(|error| {
+            dohle_base::warn!(partition = %self.partition, %error, "cannot read the producer state for a follower");
+            ErrorCode::KafkaStorageError
+        })?;
+        if let Some(mut producers) = exported {
             let earlier = producers.split_off(dohle_log::kafka_snapshot_len(&producers));
             let tags = &mut result.unknown_tagged_fields;
             tags.insert(PRODUCERS_TAG, producers.into());
             tags.insert(EARLIER_BATCHES_TAG, earlier.into());
         }
+        Ok(())
     }
 
     fn earliest(&self, local_start: Offset) -> Option<OffsetResult> {

@@ -122,6 +122,19 @@ fn a_crash_during_a_release_never_skips_records_without_their_producers() {
 }
 
 #[test]
+fn a_release_during_a_repair_preserves_the_producers() {
+    let (disk, _logs, mut log) = tiered(&[DIR]);
+    produce(&mut log, 0);
+    log.roll().unwrap();
+    fill(&mut log, 2);
+    log.forget_producers(Offset(0), Offset(0)).unwrap();
+    release_all(&mut log);
+    after_each_crash(&disk, disk.steps(), |found, case| {
+        assert_eq!(last_offset(found), Some(0), "{case}");
+    });
+}
+
+#[test]
 fn a_restart_and_its_producers_become_durable_together() {
     let (_, _leader_logs, mut leader) = tiered(&[DIR]);
     fill(&mut leader, 5);
@@ -133,7 +146,7 @@ fn a_restart_and_its_producers_become_durable_together() {
     flush(&mut log);
     write_checkpoints(&logs, &log);
     let first = disk.steps();
-    let producers = leader.export_producers(Offset(6));
+    let producers = leader.export_producers(Offset(6)).unwrap();
     log.restart_with_producers(Offset(6), &producers).unwrap();
     write_checkpoints(&logs, &log);
     after_each_crash(&disk, first, |found, case| {
@@ -183,7 +196,7 @@ fn a_moved_log_preserves_the_producers_below_its_start() {
         }
         fill(&mut log, 2);
         let bounds = log.bounds_for(&copy);
-        let producers = log.producers_for_copy(bounds);
+        let producers = log.producers_for_copy(bounds).unwrap();
         copy.align_copy(bounds, producers.as_deref()).unwrap();
         copy.append_copied(&read_bytes(&log, 3, usize::MAX, 5, true), NOW)
             .unwrap();
