@@ -374,6 +374,9 @@ impl Inspector<'_> {
     }
 
     /// Returns the highest value that `currentEpoch` may have had.
+    ///
+    /// Without an extent, a missing file beside a history counts as lost, although an earlier release may have stopped before it first wrote the file.
+    /// Assuming epoch 0 would let a node that has lost the file vote for a candidate that lacks committed proposals.
     fn check_current_epoch(&mut self, current: Small<u32>, extent: Option<&Extent>) -> u32 {
         let recorded = extent.map(|extent| extent.current_epoch);
         let least = recorded.unwrap_or(self.last().epoch());

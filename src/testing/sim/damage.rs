@@ -258,6 +258,10 @@ impl World {
                 disk.remove_file(&extent).expect("it exists");
             }
         }
+        // An earlier release keeps no extent, and may have stopped in its first synchronization, after the history but before `currentEpoch`.
+        // Those files equal the files of a node that has lost `currentEpoch`, so the node must report that file, and only that file.
+        let current_epoch = dir.join("currentEpoch");
+        let is_ambiguous = !disk.exists(&dir.join("extent")) && !disk.exists(&current_epoch);
         if self.chance.permille(200) {
             disk.fail_after(Some(self.chance.below(40) as usize));
             let _ = attempt(&disk);
@@ -272,11 +276,16 @@ impl World {
         };
         let (findings, suspected_loss) = (&inspection.findings, inspection.suspected_loss);
         self.note(|| format!("{node} finds {findings:?}, {suspected_loss:x?}"));
+        let is_expected =
+            is_ambiguous && matches!(&findings[..], [only] if only.path == current_epoch);
+        if is_expected {
+            count("upgrades without currentEpoch", 1);
+        }
         if inspection.is_promise_lost && self.mutation == Mutation::ExtentUnchecked {
             // A node that has lost its accepted epoch gets a new directory id. That is not the bug that this mutation tests, so end the run.
             self.settled = true;
         } else if inspection.is_promise_lost
-            || !findings.is_empty() && self.damages.victim != Some(node)
+            || !findings.is_empty() && !is_expected && self.damages.victim != Some(node)
         {
             return violated(
                 Property::Sanity,

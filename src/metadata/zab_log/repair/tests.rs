@@ -1,5 +1,6 @@
 //! Applies every kind of damage to every file of a directory.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::*;
@@ -130,6 +131,48 @@ fn an_invalid_batch_beyond_the_extent_is_a_torn_tail() {
             (recovered.last_zxid(), suspected_loss),
             (extent.last, Some(SuspectedLoss { cause, limit }))
         );
+    }
+}
+
+#[test]
+fn only_the_extent_distinguishes_an_interrupted_first_synchronization_from_a_lost_epoch() {
+    let last = Zxid::new(3, 1);
+    let files = |has_extent: bool, is_synchronized: bool| {
+        let storage = Arc::new(MemStorage::default());
+        let mut opened = ZabLog::open(storage.clone(), Path::new(DIR), 7).unwrap();
+        if has_extent {
+            opened.log.track_extent(&opened.recovered).unwrap();
+        }
+        let history = Write::Append(vec![Proposal::data(last, "payload")]);
+        opened
+            .log
+            .persist(&[Write::AcceptedEpoch(4), history])
+            .unwrap();
+        if is_synchronized {
+            opened.log.persist(&[Write::CurrentEpoch(4)]).unwrap();
+            replace(&storage, CURRENT_EPOCH, None);
+        }
+        storage
+    };
+    let [interrupted, damaged] = [false, true].map(|is_synchronized| {
+        let storage = files(false, is_synchronized);
+        let entries = storage.list(Path::new(DIR)).unwrap().into_iter();
+        BTreeSet::from_iter(entries.map(|entry| (read(&storage, &entry.name), entry.name)))
+    });
+    assert_eq!(interrupted, damaged);
+    let loss = Some(SuspectedLoss {
+        cause: Cause::Damage,
+        limit: Position { epoch: 4, last },
+    });
+    for (has_extent, is_synchronized, expected) in [
+        (false, false, loss),
+        (true, false, None),
+        (true, true, None),
+    ] {
+        let storage = files(has_extent, is_synchronized);
+        let (recovered, suspected_loss) = start(&storage, Source::Peers).unwrap();
+        assert_eq!((recovered.last_zxid(), suspected_loss), (last, expected));
+        assert_eq!(recovered.current_epoch == 4, is_synchronized);
     }
 }
 

@@ -211,6 +211,11 @@ fn an_upgraded_cluster_gets_one_mark() {
 }
 
 #[test]
+fn a_node_is_upgraded_during_its_first_synchronization() {
+    SIMULATION.cover([1886351206121578], &[("upgrades without currentEpoch", 1)]);
+}
+
+#[test]
 fn every_mutation_is_found() {
     SIMULATION.detect(&[
         (Mutation::NoMark, 1, "another cluster"),
