@@ -1,14 +1,21 @@
 //! Simulates applications that leak ids beside well-behaved ones, with restarts, failovers and expiry.
 //!
-//! Checks that a well-behaved application is admitted if one stable field distinguishes it from the leaks, and that the state stays bounded.
+//! Checks that a well-behaved application is admitted if one stable field distinguishes it from the leaks, and that the state stays bounded. The reserve is
+//! finite, so there is one exception: several other small applications with the same user, client id and host have already used their common part of it.
+
+use std::collections::BTreeSet;
 
 use dohle_base::fairness::{Admission, Change, Client, Demand, Holder, Level, Slots, pattern};
 use dohle_base::memory::Purpose;
 
 use crate::chance::Chance;
-use crate::runner::{Check, Simulation, check_seeds, soak_and_replay};
+use crate::runner::{Check, Simulation, check_seeds, count, soak_and_replay};
 
 const POOL_BYTES: usize = 16 << 20;
+/// The most that a small holder has: 1/32 of the reserve.
+const SMALL_BYTES: usize = POOL_BYTES / 8 / 32;
+/// Holders with the same client id and host stop at 2/3 of the reserve, and small ones at 4/5. It takes this many small ones to use the difference.
+const MIN_SMALL_RIVALS: usize = 4;
 
 fn holder(client_id: &str, id: &str, host: u8) -> Holder {
     let host = [10, 0, 0, host].into();
@@ -49,6 +56,7 @@ fn neighbors(style: u64, chance: &mut Chance) -> (Holder, Holder) {
             holder(&format!("consumer-{word}-1"), &word, 1),
             shop("consumer-shop-1", 2),
         ),
+        // Twenty applications, which differ from their neighbor and from each other only in their ids.
         _ => (holder("rdkafka", &word[..1], 1), shop("rdkafka", 1)),
     }
 }
@@ -59,6 +67,8 @@ struct Broker {
     entries: Vec<(Holder, usize)>,
     /// The part of the pool that partitions have taken.
     lost_bytes: usize,
+    /// The leaks that were admitted as small holders since the pool became full.
+    small_leaks: BTreeSet<Vec<u8>>,
 }
 
 impl Broker {
@@ -97,6 +107,37 @@ impl Broker {
         is_admitted
     }
 
+    fn leak(&mut self, leak: &Holder, bytes: usize) -> bool {
+        let was_full = self.level().is_full();
+        let is_admitted = self.create(leak, bytes);
+        if !was_full {
+            self.small_leaks.clear();
+        } else if is_admitted {
+            let holder = self.entries.last().unwrap().0.encode();
+            let own = self.entries.iter().filter(|(it, _)| it.encode() == holder);
+            if own.map(|(_, bytes)| bytes).sum::<usize>() < SMALL_BYTES {
+                self.small_leaks.insert(holder.to_vec());
+            }
+        }
+        is_admitted
+    }
+
+    fn admits(&mut self, holder: &Holder, is_new: bool) -> bool {
+        let bytes = 1000;
+        self.admission
+            .admits(holder, Demand { bytes, is_new }, self.level())
+    }
+
+    /// Checks the exception for `shop`, which has been rejected. Its entries could still grow, and applications with another client id or host
+    /// are admitted.
+    fn check_rejection(&mut self, shop: &Holder) {
+        assert!(self.small_leaks.len() >= MIN_SMALL_RIVALS);
+        assert!(self.admits(shop, false));
+        assert!(self.admits(&holder("web", "shop", 1), true));
+        assert!(self.admits(&holder("rdkafka", "shop", 2), true));
+        count("rejected neighbors", 1);
+    }
+
     fn load(&mut self, entries: Vec<(Holder, usize)>, knows_clients: bool) {
         let unknown = Holder::new(None, "*");
         for (holder, bytes) in &entries {
@@ -119,9 +160,13 @@ fn run(seed: u64) -> Check {
         while rejections < 50 {
             let (leak, neighbor) = neighbors(seed, &mut chance);
             let bytes = chance.between(500, 60_000) as usize;
-            rejections += usize::from(!broker.create(&leak, bytes));
-            assert!(broker.create(&neighbor, 1000));
-            broker.remove(broker.entries.len() - 1);
+            rejections += usize::from(!broker.leak(&leak, bytes));
+            if broker.create(&neighbor, 1000) {
+                broker.remove(broker.entries.len() - 1);
+            } else {
+                assert_eq!(seed % 7, 6, "only this style has several applications");
+                broker.check_rejection(&neighbor);
+            }
             assert!(broker.level().used_bytes <= bound);
         }
         assert!(broker.level().is_full());
@@ -156,6 +201,20 @@ soak_and_replay!(SIMULATION);
 #[test]
 fn small_holders_are_admitted_and_state_stays_bounded() {
     SIMULATION.cover(0..21, &[]);
+}
+
+#[test]
+fn many_small_leaks_lock_out_only_their_own_client_id_and_host() {
+    SIMULATION.cover([1886350950268966], &[("rejected neighbors", 1)]);
+    let (mut broker, shop) = (Broker::default(), holder("rdkafka", "shop", 1));
+    broker.load(vec![(shop.clone(), POOL_BYTES / 8 * 7)], false);
+    // Two leaks reach 2/3 of the reserve, and each of the others adds 1/32.
+    for id in ["g", "h", "i", "j", "k", "l", "m"] {
+        assert!(broker.admits(&shop, true), "before {id}");
+        while broker.leak(&holder("rdkafka", id, 1), 1000) {}
+    }
+    assert!(!broker.admits(&shop, true));
+    broker.check_rejection(&shop);
 }
 
 #[test]
