@@ -103,6 +103,11 @@ fn new_brokers_get_their_share_of_bytes_and_traffic() {
 }
 
 #[test]
+fn a_failover_after_a_lost_report_keeps_the_balance() {
+    SIMULATION.check([1886350887354388, 1886351061418063]);
+}
+
+#[test]
 #[ignore = "a measurement"]
 fn measure_balance_and_cost() {
     let first = from_environment("DOHLE_SIM_SEED").unwrap_or(0);

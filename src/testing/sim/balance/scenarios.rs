@@ -328,6 +328,30 @@ fn without_all_reports_only_counts_are_balanced() {
 }
 
 #[test]
+fn lost_reports_and_failovers_do_not_distort_the_traffic() {
+    // `.` is a complete round, `q` a round that loses a request, `r` one that loses a response, and `F` a failover.
+    for script in [
+        ".q.", ".r.", ".qF.", ".rF.", ".Fq.", ".Fr.", ".qFq.", ".qF.r.", ".Fqr..",
+    ] {
+        let mut world = even_cluster(3);
+        for event in script.chars() {
+            world.broker(1).fault = (event == 'q').then_some(NoReport::Unreachable);
+            world.broker(2).fault = (event == 'r').then_some(NoReport::Unreachable);
+            match event {
+                'F' => world.machine = Rebalancer::default(),
+                _ => world.step(),
+            }
+        }
+        let loads = world.overview().loads;
+        assert_eq!(loads.len(), 3, "{script}");
+        for load in loads {
+            let ratio = load.traffic_bytes_per_second as f64 / (12.0 * EVEN.traffic);
+            assert!((ratio - 1.0).abs() < 0.01, "{script}: {load:?}");
+        }
+    }
+}
+
+#[test]
 fn a_stopped_broker_starts_no_rebalance() {
     let mut world = even_cluster(2);
     world.change(&world.led_by(1), |load| load.traffic *= 2.0);

@@ -406,6 +406,10 @@ impl World {
                 .permille(self.faults_permille / 10)
                 .then_some(NoReport::Unreachable))
             {
+                // Brokers with even ids lose the response instead of the request, and with it the traffic since their previous report.
+                if id % 2 == 0 {
+                    broker.reported_at = self.now;
+                }
                 return (NodeId(*id), Err(fault));
             }
             let elapsed_ms = self.now - std::mem::replace(&mut broker.reported_at, self.now);

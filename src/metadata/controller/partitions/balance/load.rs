@@ -2,6 +2,9 @@
 //!
 //! Traffic is the bytes that clients produce to and consume from a partition's leader. It is attributed to the preferred leader, so a restart
 //! does not look like an imbalance. Only a round of reports that includes idle partitions visits every partition.
+//!
+//! Lost reports and controller failovers must not distort the rates, because a plan can follow at once. While a leader's report is missing, its
+//! partitions keep their smoothed rates. A report after such a gap counts as the average over the time that it covers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -166,23 +169,25 @@ impl ClusterLoad {
             .filter_map(|(_, report)| report.as_ref().ok());
         let elapsed_ms = match self.reported_at.replace(now) {
             Some(previous) => now.0.saturating_sub(previous.0),
-            None => reports.map(|report| report.elapsed_ms).max().unwrap_or(0),
+            None => reports.map(|report| report.elapsed_ms).min().unwrap_or(0),
         };
         let elapsed_ms = elapsed_ms.max(1);
         for rates in self.rates.values_mut() {
             (rates.latest, rates.latest_produced) = (0.0, 0.0);
         }
-        self.missing.clear();
+        let missed = std::mem::take(&mut self.missing);
         self.copied.clear();
         for (id, report) in round.reports {
             match report {
-                Ok(report) => self.on_report(image, id, report, elapsed_ms),
+                Ok(report) => {
+                    self.on_report(image, id, report, elapsed_ms, missed.contains_key(&id))
+                }
                 Err(reason) => drop(self.missing.insert(id, reason)),
             }
         }
         self.file_systems.retain(|id, _| image.is_active(*id));
         self.disks = disks::of_brokers(&self.file_systems, DiskLimit::of(config));
-        self.smooth(config, elapsed_ms);
+        self.smooth(image, config, elapsed_ms);
         self.usage.retain(|id, _| image.broker(*id).is_some());
         for broker in image.brokers() {
             self.usage.entry(broker.id).or_default();
@@ -204,15 +209,28 @@ impl ClusterLoad {
         id: NodeId,
         report: LoadReport,
         elapsed_ms: u64,
+        was_missing: bool,
     ) {
-        let per_second = |bytes: u64| bytes as f64 * 1000.0 / elapsed_ms as f64;
+        let is_first = !self.file_systems.contains_key(&id);
+        let covered_ms = match is_first || was_missing {
+            true => report.elapsed_ms.max(elapsed_ms),
+            false => elapsed_ms,
+        };
+        let per_second = |bytes: u64| bytes as f64 * 1000.0 / covered_ms as f64;
         for (key, sample) in report.led.iter() {
             self.set_size(image, key, sample.local_bytes);
             if sample.produced_bytes > 0 || sample.consumed_bytes > 0 {
-                let rates = self.rates.entry(key).or_default();
-                rates.latest +=
-                    per_second(sample.produced_bytes) + per_second(sample.consumed_bytes);
-                rates.latest_produced += per_second(sample.produced_bytes);
+                let produced = per_second(sample.produced_bytes);
+                let total = produced + per_second(sample.consumed_bytes);
+                let mut initial = Rates::default();
+                if is_first && was_missing {
+                    // The earlier rounds do not show that the partition was idle.
+                    (initial.recent, initial.long_term) = (total, total);
+                    initial.recent_produced = produced;
+                }
+                let rates = self.rates.entry(key).or_insert(initial);
+                rates.latest += total;
+                rates.latest_produced += produced;
             }
         }
         self.copied
@@ -236,7 +254,7 @@ impl ClusterLoad {
     }
 
     /// Exponential smoothing, which is a plain average until the reports cover its period.
-    fn smooth(&mut self, config: &BrokerConfig, elapsed_ms: u64) {
+    fn smooth(&mut self, image: &MetadataImage, config: &BrokerConfig, elapsed_ms: u64) {
         self.observed_ms = self.observed_ms.saturating_add(elapsed_ms);
         let observed = self.observed_ms as f64;
         let window = config.auto_rebalance_window_ms as f64;
@@ -246,7 +264,13 @@ impl ClusterLoad {
             .max(window);
         let factor = |period: f64| (elapsed_ms as f64 / period.min(observed)).min(1.0);
         let (fast, slow) = (factor(window), factor(long_term));
-        self.rates.retain(|_, rates| {
+        self.rates.retain(|key, rates| {
+            if !self.missing.is_empty()
+                && state_of(image, *key)
+                    .is_some_and(|state| self.missing.contains_key(&state.leader))
+            {
+                return true;
+            }
             rates.recent += fast * (rates.latest - rates.recent);
             rates.recent_produced += fast * (rates.latest_produced - rates.recent_produced);
             rates.long_term += slow * (rates.latest - rates.long_term);
