@@ -185,6 +185,12 @@ impl Peer {
             // A sole voter waits until each connected peer has reported its leader. It would otherwise lead immediately, alongside that leader.
             answers.retain(|node, _| !self.unreported_peers.contains(node));
         }
+        if self.is_new() && self.epochs.current > 0 {
+            // This disk has taken part in a bootstrap, which was interrupted. An observer may have the only copy of the first proposal, but it cannot
+            // lead. All voters must still report new disks, and a peer with a cluster id still prevents the bootstrap.
+            let unidentified = Answer::Said(Past::Member(None));
+            answers.retain(|node, answer| self.named.contains(*node) || *answer != unidentified);
+        }
         let own = if self.is_new() {
             let remembers = self.remembers.as_deref();
             Own::New { remembers }

@@ -142,7 +142,11 @@ impl World {
     pub(crate) fn is_quorum_lost(&self) -> bool {
         let peers = self.servers.values().filter_map(|s| s.running.as_ref());
         let peers: Vec<&Peer> = peers.map(|running| &running.peer).collect();
-        if self.plan.beginning == InitialCluster::Given || peers.iter().all(|peer| peer.is_new()) {
+        let has_all_disks = self.servers.values().all(|server| server.shelf.is_empty());
+        if self.plan.beginning == InitialCluster::Given
+            || has_all_disks
+            || peers.iter().all(|peer| peer.is_new())
+        {
             return false;
         }
         let voting = peers.into_iter().filter(|peer| peer.is_voter());

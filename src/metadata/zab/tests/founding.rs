@@ -562,3 +562,28 @@ fn a_founding_that_was_interrupted_twice_comes_to_an_end() {
     ensemble.run();
     assert_eq!(ensemble.image(), "a");
 }
+
+#[test]
+fn an_observer_with_the_first_proposal_blocks_only_voters_that_may_have_been_wiped() {
+    for (epochs, bootstraps) in [([1, 1, 1], true), ([1, 1, 0], true), ([0, 0, 0], false)] {
+        let mut ensemble = Ensemble::new(3);
+        ensemble.install(4, Disk::with(1, 1, &[(1, 1)]));
+        one_of_three(&mut ensemble, 4, 4);
+        for (node, epoch) in (1..).zip(epochs) {
+            ensemble.install(node, Disk::with(epoch, epoch, &[]));
+            one_of_three(&mut ensemble, node, node as u128);
+        }
+        ensemble.settle();
+        assert_eq!(
+            ensemble.leaders().len(),
+            usize::from(bootstraps),
+            "{epochs:?}"
+        );
+        if bootstraps {
+            let leader = ensemble.leader();
+            ensemble.propose(leader, "a");
+            ensemble.run();
+            assert_eq!(ensemble.image(), "a", "{epochs:?}");
+        }
+    }
+}

@@ -216,6 +216,11 @@ fn a_node_is_upgraded_during_its_first_synchronization() {
 }
 
 #[test]
+fn a_cluster_bootstraps_although_only_an_observer_has_its_first_proposal() {
+    SIMULATION.check([1886357359165769]);
+}
+
+#[test]
 fn every_mutation_is_found() {
     SIMULATION.detect(&[
         (Mutation::NoMark, 1, "another cluster"),
