@@ -211,6 +211,8 @@ struct Spread<'a> {
     without_capacity: usize,
     /// The work that the current search for transfers has done.
     examined: usize,
+    /// Leader changes alone could not even out the traffic, so later moves for bytes must not upset it.
+    has_copied_for_traffic: bool,
 }
 
 impl<'a> Spread<'a> {

@@ -108,6 +108,11 @@ fn a_failover_after_a_lost_report_keeps_the_balance() {
 }
 
 #[test]
+fn moves_for_bytes_and_for_traffic_do_not_undo_each_other() {
+    SIMULATION.check([1886350887354055, 1886350887354138, 1886358724411674, 5437]);
+}
+
+#[test]
 #[ignore = "a measurement"]
 fn measure_balance_and_cost() {
     let first = from_environment("DOHLE_SIM_SEED").unwrap_or(0);

@@ -176,7 +176,7 @@ impl Spread<'_> {
         MIN_GAIN * from.share.min(to.share)
     }
 
-    /// Transfers up to `amount`, heaviest partitions first.
+    /// Transfers up to `amount`, heaviest partitions first. Copies for the sake of traffic start with the most traffic per byte instead.
     fn fill(&mut self, route: Route, amount: f64) -> bool {
         let min_gain = self.min_gain(route);
         if amount < min_gain {
@@ -191,6 +191,10 @@ impl Spread<'_> {
             < min_gain
         {
             return false;
+        }
+        if route.lever == Lever::Replicas(Goal::Traffic) {
+            let cost = |candidate: &Candidate| candidate.threshold.max(0.0) / candidate.weight;
+            candidates.sort_by(|a, b| cost(a).total_cmp(&cost(b)));
         }
         let mut surpluses = self.topic_surpluses(route);
         let mut remaining = amount;
@@ -329,12 +333,12 @@ impl Spread<'_> {
         let Some(placed) = self.partitions.get(candidate.index) else {
             return false;
         };
-        // Only the traffic of a partition without followers is tied to its bytes.
+        // A leader change can usually correct the traffic that moves with a replica, unless the partition has no followers.
         let tied_traffic = |candidate: &Candidate| {
             let placed = self.partitions.get(candidate.index);
             placed
-                .filter(|placed| placed.replicas.len() == 1)
-                .map_or(0.0, |placed| placed.traffic)
+                .filter(|placed| placed.replicas.len() == 1 || self.has_copied_for_traffic)
+                .map_or(0.0, |placed| placed.traffic_at(candidate.position))
         };
         let keeps_traffic = || {
             let traffic = tied_traffic(candidate) - returned.map_or(0.0, tied_traffic);

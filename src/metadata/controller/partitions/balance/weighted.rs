@@ -289,15 +289,16 @@ impl Spread<'_> {
     /// Returns whether the plan weighs any load.
     fn even_load(&mut self, cause: Cause) -> bool {
         let mut evens_bytes = cause != Cause::UnevenTraffic;
-        for _ in 0..MAX_ROUNDS {
+        for round in 0..=MAX_ROUNDS {
             if evens_bytes {
                 self.equalize(Lever::Replicas(Goal::Bytes));
             }
             self.equalize(Lever::Leaders);
-            if !self.equalize(Lever::Replicas(Goal::Traffic)) {
+            // Never end with replica moves for traffic: they ignore bytes, so another plan would have to copy again.
+            if round == MAX_ROUNDS || !self.equalize(Lever::Replicas(Goal::Traffic)) {
                 break;
             }
-            evens_bytes = true;
+            (evens_bytes, self.has_copied_for_traffic) = (true, true);
         }
         self.smallest_share(Goal::Bytes) > 0.0 || self.smallest_share(Goal::Traffic) > 0.0
     }
