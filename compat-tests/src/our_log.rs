@@ -56,6 +56,7 @@ impl OurLog {
             clean: opening.clean,
             has_journal: false,
             was_compacted: false,
+            cleaned_below: Offset::ZERO,
         };
         Ok(open(Arc::new(RealStorage), dir, opened, &|_| {})?)
     }

@@ -90,6 +90,7 @@ fn open_log(storage: &Arc<dyn Storage>, dir: &Path) -> io::Result<PartitionLog> 
         clean: true,
         has_journal: false,
         was_compacted: false,
+        cleaned_below: Offset::ZERO,
     };
     open(Arc::clone(storage), dir, open_log, &|_| {})
 }

@@ -40,6 +40,7 @@ pub fn open(
         clean: open.clean,
         has_journal: open.has_journal,
         was_compacted: false,
+        cleaned_below: dohle_base::types::Offset::ZERO,
     };
     dohle_log::open(storage, dir, open, progress)
 }

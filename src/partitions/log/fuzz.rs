@@ -449,6 +449,7 @@ fn open_log(
         clean,
         has_journal: true,
         was_compacted: false,
+        cleaned_below: Offset::ZERO,
     };
     open(Arc::clone(storage), Path::new(DIR), opened, &|_| {})
 }

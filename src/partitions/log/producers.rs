@@ -1,5 +1,6 @@
 //! The state of idempotent and transactional producers, and its snapshots.
 
+mod batch_checks;
 pub(crate) mod earlier_batches;
 pub(crate) mod expiry_marker;
 pub(crate) mod lost_batches;

@@ -63,6 +63,7 @@ pub fn open_log(config: LogConfig, clean: bool, recovery_point: i64) -> OpenLog 
         clean,
         has_journal: true,
         was_compacted: false,
+        cleaned_below: Offset::ZERO,
     }
 }
 

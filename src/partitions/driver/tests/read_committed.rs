@@ -51,6 +51,7 @@ pub(crate) fn partition_of(name: &str, options: &[(&str, &str)]) -> Arc<Partitio
         clean: true,
         has_journal: true,
         was_compacted: false,
+        cleaned_below: Offset::ZERO,
     };
     let log = open(storage, dir, found, &|_| {}).unwrap();
     let place = Place {

@@ -31,6 +31,8 @@ enum Phase {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Cleaning {
     checkpoint: Option<Offset>,
+    /// The highest checkpoint that was set back, for example to clean the whole log again.
+    rewound_from: Offset,
     /// The checkpoint before the first cleaning that skipped an oversized batch.
     incomplete_from: Option<Offset>,
     /// A cleaning has started, or the log has copied batches that another replica's cleaner left.
@@ -69,6 +71,12 @@ impl Cleaning {
         self.abort();
         self.checkpoint = self.checkpoint.map(|clean| clean.min(end));
         self.incomplete_from = self.incomplete_from.map(|from| from.min(end));
+        self.rewound_from = self.rewound_from.min(end);
+    }
+
+    /// The offset that a cleaning is known to have reached. Every transaction below it is decided.
+    pub(crate) fn cleaned_below(&self) -> Offset {
+        self.rewound_from.max(self.checkpoint.unwrap_or_default())
     }
 }
 
@@ -180,6 +188,7 @@ impl PartitionLog {
     /// Restores the offset from a checkpoint. An offset beyond the log end predates a truncation and is ignored. Otherwise, new records would
     /// count as clean once the log grew past it.
     pub fn set_cleaner_checkpoint(&mut self, offset: Option<Offset>) {
+        self.cleaning.rewound_from = self.cleaning.cleaned_below();
         self.cleaning.checkpoint = offset.filter(|at| *at <= self.log_end);
         self.cleaning.was_compacted |= offset.is_some();
         self.apply_markers();

@@ -395,13 +395,23 @@ impl PartitionLog {
     }
 
     /// Call before the log is truncated to `offset`.
-    pub(crate) fn retract_manifest_from(&mut self, offset: Offset) -> io::Result<()> {
+    pub(crate) fn retract_manifest_for_truncation(&mut self, offset: Offset) -> io::Result<()> {
         // The manifest may list a closed segment only as a replacement, which startup recognizes by its size. Appends would change that size.
-        let reopens_segment = self.has_closed_segment_above(offset.plus(-1));
+        if self.has_closed_segment_above(offset.plus(-1)) {
+            self.manifest.listed_until = self
+                .manifest
+                .listed_until
+                .map(|listed| listed.max(offset.plus(1)));
+        }
+        self.retract_manifest_from(offset)
+    }
+
+    /// Rewrites the manifest if it lists `offset`.
+    pub(crate) fn retract_manifest_from(&mut self, offset: Offset) -> io::Result<()> {
         if self
             .manifest
             .listed_until
-            .is_some_and(|listed| listed > offset || reopens_segment)
+            .is_some_and(|listed| listed > offset)
         {
             self.manifest.forget_replacement();
             self.retract_manifest(offset)?;

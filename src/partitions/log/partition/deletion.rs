@@ -19,7 +19,7 @@ use super::appender::Appender;
 use super::partition_log::{PartitionLog, remove_files};
 use super::retention::{DELETED, FilesToDelete};
 use crate::directory::replica_store::unless_full;
-use crate::integrity::ManifestUpdate;
+use crate::integrity::{DamagedRange, ManifestUpdate};
 use crate::producers::earlier_batches::EARLIER_BATCHES;
 use crate::producers::producer_recovery::sync_snapshot;
 use crate::segment::log_segment::{LogSegment, file_name};
@@ -179,13 +179,18 @@ impl PartitionLog {
     /// Does nothing unless one of the first `count` segments is damaged.
     fn before_deleting_damage(&mut self, count: usize) -> io::Result<()> {
         let deleted = self.segments.iter().take(count);
-        let Some(last) = deleted.flat_map(LogSegment::damaged_ranges).last() else {
+        let ranges: Vec<_> = deleted.flat_map(LogSegment::damaged_ranges).collect();
+        if !ranges.is_empty() {
+            self.resume_cleaning();
+        }
+        // Unless a replay has crossed the damage, the producer state has seen those batches.
+        let from = self.producers_unknown_from;
+        let is_crossed = |range: &&DamagedRange| {
+            range.has_records() && from.is_some_and(|from| from < range.end)
+        };
+        let Some(last) = ranges.iter().rfind(is_crossed) else {
             return Ok(());
         };
-        self.resume_cleaning();
-        if !self.are_producers_unknown() {
-            return Ok(());
-        }
         let expired = self.expire_before_loss(last.end.min(self.log_start));
         unless_full(
             expired,
@@ -232,9 +237,6 @@ impl Appender<'_> {
             }
             Phase::RenameSegments => {
                 if self.cleaning.is_running() || !self.rename_segments(deletion)? {
-                    if self.is_tiered {
-                        self.detached(PartitionLog::replace_missing_snapshot)?;
-                    }
                     deletion.phase = Phase::SyncRenames;
                     return Ok(!deletion.with_aborts.is_empty());
                 }
@@ -259,6 +261,9 @@ impl Appender<'_> {
             .count();
         if count == 0 {
             return Ok(false);
+        }
+        if self.is_tiered {
+            self.detached(|log| log.replace_missing_snapshots(count))?;
         }
         // A flush must not reopen these segments meanwhile, because that would create their files again.
         let mut leaving: VecDeque<_> = self.segments.drain(..count).collect();

@@ -15,14 +15,11 @@ impl PartitionLog {
     }
 
     pub(crate) fn apply_markers(&mut self) {
-        let expiry = self.expiry_marker();
-        // A snapshot can list an open transaction whose marker the cleaner has since removed, or a repair has discarded with the deleted records.
-        // Its producer has then expired. Otherwise, a later batch of that producer would have ended the transaction.
-        let cleaned = self.cleaner_checkpoint().unwrap_or_default();
-        let may_lack_markers = cleaned.max(self.log_start).min(expiry.offset);
-        self.producers.end_transactions_below(may_lack_markers);
+        let cleaned = self.cleaning.cleaned_below();
+        self.producers
+            .end_unmarked_transactions(cleaned, self.log_start);
         // The state may have been merged from several sources.
-        self.producers.set_expiry_marker(expiry);
+        self.producers.set_expiry_marker(self.expiry_marker());
         self.producers
             .decided_below(self.high_watermark.max(self.log_start));
         self.on_changed();

@@ -168,6 +168,7 @@ impl PartitionLog {
             clean: false,
             has_journal: true,
             was_compacted: self.cleaning.was_compacted,
+            cleaned_below: self.cleaning.cleaned_below(),
         };
         let mut log = recovery::open(Arc::clone(storage), &self.dir, state, &|_| {})?;
         log.incarnation = self.incarnation.clone();

@@ -126,7 +126,7 @@ pub struct PartitionLog {
     pub(crate) log_start: Offset,
     pub(crate) log_end: Offset,
     /// The last value from `on_high_watermark_updated`. It only decides which transactions are stable.
-    pub(super) high_watermark: Offset,
+    pub(crate) high_watermark: Offset,
     /// The recovery point: all records below it are durable in the log's own files.
     pub(crate) flushed: Offset,
     /// All records below this offset are durable, in the log's files or in the journal.

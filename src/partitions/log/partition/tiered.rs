@@ -101,15 +101,19 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Writes the snapshot at the first segment, if it is missing. A log has no snapshots after unrepaired damage, and retention may delete that damage.
-    pub(super) fn replace_missing_snapshot(&mut self) -> io::Result<()> {
-        let (storage, dir, first) = (&*self.storage, &*self.dir, self.first_base_offset());
-        if storage.exists(&snapshot_path(dir, first)) {
-            return Ok(());
-        }
-        let staged = StagedSnapshot::write(storage, dir, &self.producers.before(first));
+    /// Writes the missing snapshots at the ends of the first `count` segments, which are about to be deleted. A log has no snapshots after unrepaired damage.
+    /// The new ones list no open transactions, so the manifest must already have a log start beyond these segments.
+    pub(super) fn replace_missing_snapshots(&self, count: usize) -> io::Result<()> {
+        let (storage, dir) = (&*self.storage, &*self.dir);
+        let mut ends = (0..count)
+            .map(|at| self.end_of(at))
+            .filter(|end| !storage.exists(&snapshot_path(dir, *end)));
+        let written = ends.try_for_each(|end| {
+            StagedSnapshot::write(storage, dir, &self.producers.before(end))?
+                .install(storage, dir, end)
+        });
         unless_full(
-            staged.and_then(|staged| staged.install(storage, dir, first)),
+            written,
             dir,
             "cannot store the state of the producers in the remote tier",
         )

@@ -12,7 +12,7 @@ use crate::producers::expiry_marker::{EXPIRY_MARKER, ExpiryMarker};
 use crate::producers::producer_recovery::{ProducerSnapshots, StagedSnapshot};
 use crate::producers::producer_state_manager::ProducerStateManager;
 use crate::segment::log_segment::LogSegment;
-use dohle_base::disk::storage::write_atomically;
+use dohle_base::disk::storage::{OpenMode, write_atomically};
 use dohle_base::types::Offset;
 
 impl PartitionLog {
@@ -56,7 +56,7 @@ impl PartitionLog {
     }
 
     fn remove_from(&mut self, offset: Offset) -> io::Result<()> {
-        self.retract_manifest_from(offset)?;
+        self.retract_manifest_for_truncation(offset)?;
         let storage = Arc::clone(&self.storage);
         let keep = self
             .segments
@@ -141,6 +141,10 @@ impl PartitionLog {
         storage.sync_dir(&self.dir)?;
         if self.metadata_dirty {
             // The log may never have been flushed, and no flush follows before its first record.
+            let metadata = self.dir.join(checkpoint::PARTITION_METADATA);
+            if storage.exists(&metadata) {
+                storage.open(&metadata, OpenMode::Read)?.sync_data()?;
+            }
             storage.sync_dir(self.parent_directory())?;
         }
         (self.flushed, self.durable) = (offset, offset);

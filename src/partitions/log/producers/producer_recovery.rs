@@ -15,6 +15,7 @@ use super::expiry_marker::ExpiryMarker;
 use super::producer_snapshot;
 use super::producer_state_manager::{ProducerBatch, ProducerStateManager};
 use crate::directory::checkpoint::{SmallFile, read_small_file};
+use crate::directory::replica_store::unless_full;
 use crate::integrity::lost_range::LostRange;
 use crate::integrity::verify::now;
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
@@ -25,6 +26,8 @@ use dohle_base::disk::storage::{DirEntry, File, OpenMode, Storage};
 use dohle_base::types::Offset;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::BatchHeader;
+
+const MAX_INHERITANCE_REPLAY_BYTES: u32 = 8 << 20;
 
 pub(crate) fn invalid(error: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
@@ -102,7 +105,8 @@ impl<'a> ProducerSnapshots<'a> {
                     Some(SmallFile::Bytes(earlier)) => earlier,
                     _ => Vec::new(),
                 };
-                if let Some(state) = producer_snapshot::decode_parts(&bytes, &earlier) {
+                if let Some(mut state) = producer_snapshot::decode_parts(&bytes, &earlier) {
+                    state.assume_written_below(*offset);
                     return Ok(Some((state, *offset)));
                 }
             }
@@ -125,7 +129,7 @@ pub fn producer_snapshot_paths(dir: &Path, offset: Offset) -> [PathBuf; 2] {
 }
 
 /// Returns the files that the caller must sync.
-pub(crate) fn write_snapshot(
+fn write_snapshot(
     storage: &dyn Storage,
     paths: &[PathBuf; 2],
     producers: &ProducerStateManager,
@@ -220,6 +224,32 @@ impl Replayed {
     pub(crate) fn resume_from(&mut self, mut stored: ProducerStateManager) {
         stored.set_expiry_marker(self.state.expiry_marker());
         self.state = stored;
+    }
+
+    /// Writes the snapshot at a segment's base offset, unless the state is incomplete. Returns the files that the caller must sync. A full disk is no error,
+    /// because the log must open so that retention can free space.
+    pub(crate) fn write_snapshot(
+        &mut self,
+        (storage, dir): (&dyn Storage, &Path),
+        base_offset: Offset,
+        (cleaned, log_start): (Offset, Offset),
+    ) -> io::Result<Vec<Arc<dyn File>>> {
+        let mut files = Vec::new();
+        if self.unknown_from.is_none() {
+            self.state
+                .end_unmarked_transactions(cleaned.min(base_offset), log_start.min(base_offset));
+            let written = write_snapshot(
+                storage,
+                &producer_snapshot_paths(dir, base_offset),
+                &self.state,
+            );
+            unless_full(
+                written.map(|new| files = new),
+                dir,
+                "cannot write a producer snapshot; continuing without it",
+            )?;
+        }
+        Ok(files)
     }
 
     /// Returns the range's entries for the transaction index. `index` has the segment's previous entries.
@@ -358,15 +388,32 @@ impl PartitionLog {
     pub(crate) fn inherited_producers(&self, offset: Offset) -> io::Result<ProducerStateManager> {
         let mut inherited = self.producers.before(offset);
         // Later batches have displaced a producer's earlier state in memory. A truncation of those batches makes that state current again.
-        if inherited.len() < self.producers.len() {
+        if inherited.len() < self.producers.len()
+            && let Some(stored_at) = self.stored_producers_for(offset)
+        {
             let snapshots = ProducerSnapshots::find(&*self.storage, &self.dir)?;
-            let stored_at = offset.max(self.first_base_offset());
             let (stored, _) = self.replayed_producers(&snapshots, stored_at)?;
             if stored.unknown_from.is_none() {
                 inherited.add_missing(stored.state.before(offset));
             }
         }
         Ok(inherited)
+    }
+
+    /// An offset at which the stored state still has every producer whose batches after `offset` are all uncommitted. `None` if that would need a long
+    /// replay, during which the partition could not serve clients.
+    fn stored_producers_for(&self, offset: Offset) -> Option<Offset> {
+        let offset = offset.max(self.first_base_offset());
+        let next = self
+            .segments
+            .partition_point(|segment| segment.base_offset() < offset);
+        let base_offset = self.segments.get(next).map(LogSegment::base_offset);
+        base_offset
+            .filter(|base| *base <= self.high_watermark.max(offset))
+            .or_else(|| {
+                let holder = self.segments.get(next.checked_sub(1)?)?;
+                (holder.size() <= MAX_INHERITANCE_REPLAY_BYTES).then_some(offset)
+            })
     }
 
     /// Whether the producer state lacks batches because of damage. Appends could then miss a duplicate.
@@ -427,11 +474,15 @@ impl PartitionLog {
             .get(first)
             .map_or(newest, LogSegment::base_offset);
         let (mut producers, _) = sources.producers_at(&self.segments, base_offset)?;
+        let markers = (self.cleaning.cleaned_below(), self.log_start);
         for segment in self.segments.iter_mut().skip(first) {
             // Once retention has deleted the earlier segments, this snapshot is the only record of their producers.
-            if segment.base_offset() > newest && producers.unknown_from.is_none() {
-                let paths = producer_snapshot_paths(&self.dir, segment.base_offset());
-                let files = write_snapshot(&*self.storage, &paths, &producers.state)?;
+            if segment.base_offset() > newest {
+                let files = producers.write_snapshot(
+                    (&*self.storage, &self.dir),
+                    segment.base_offset(),
+                    markers,
+                )?;
                 files.iter().try_for_each(|file| file.sync_data())?;
             }
             sources.rebuild_aborted(segment, &mut producers)?;

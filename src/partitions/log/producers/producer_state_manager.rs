@@ -32,9 +32,6 @@ const MAX_UNREPLICATED: usize = 4096;
 /// The grace period before an overdue transaction counts as late.
 const LATE_TRANSACTION_BUFFER_MS: i64 = 5 * 60 * 1000;
 
-/// The first transaction version that bumps the epoch for every transaction (KIP-890).
-const EPOCH_BUMPED_SINCE: i16 = 2;
-
 /// A producer's last offset, if its snapshot does not have it. No expiry marker is beyond this offset.
 pub(super) const UNKNOWN_OFFSET: Offset = Offset(i64::MAX);
 
@@ -48,7 +45,7 @@ pub struct BatchMetadata {
 }
 
 impl BatchMetadata {
-    fn first_sequence(&self) -> i32 {
+    pub(super) fn first_sequence(&self) -> i32 {
         increment_sequence(self.last_sequence, -self.offset_delta)
     }
 
@@ -314,6 +311,15 @@ impl ProducerStateManager {
         }
     }
 
+    /// Lets the expiry marker reach the producers whose last offset a snapshot at `offset` does not have.
+    pub(super) fn assume_written_below(&mut self, offset: Offset) {
+        for producer in self.producers.values_mut() {
+            if producer.last_offset == UNKNOWN_OFFSET {
+                producer.last_offset = offset.plus(-1);
+            }
+        }
+    }
+
     /// Adds a batch that precedes a producer's retained batches.
     pub(super) fn add_earlier_batch(&mut self, producer: ProducerId, batch: BatchMetadata) {
         if let Some(entry) = self.entry_mut(producer) {
@@ -539,8 +545,10 @@ impl ProducerStateManager {
         }
     }
 
-    /// Ends the open transactions that have no batch at or after `offset`.
-    pub(crate) fn end_transactions_below(&mut self, offset: Offset) {
+    /// Ends the transactions that a snapshot lists as open, but whose markers a replay cannot find. The cleaner may have removed a marker below `cleaned`,
+    /// and it never passes an open transaction. A repair may have discarded one below the log start: see `expire_before_loss`.
+    pub(crate) fn end_unmarked_transactions(&mut self, cleaned: Offset, log_start: Offset) {
+        let offset = cleaned.max(log_start.min(self.expiry.offset));
         for (_, id) in self.open_transactions() {
             if self
                 .producer(id)
@@ -633,77 +641,6 @@ impl ProducerStateManager {
 fn idle_test() -> impl Fn(&Producer) -> bool {
     let silent_since = TimestampMs(now().0 - MIN_PRODUCER_EXPIRATION_MS);
     move |producer| producer.active_at <= silent_since
-}
-
-impl ProducerEntry {
-    fn check_epoch(&self, batch: &BatchHeader) -> Result<(), ProducerStateError> {
-        if batch.producer_epoch < self.epoch {
-            return Err(self.stale(batch));
-        }
-        Ok(())
-    }
-
-    fn stale(&self, batch: &BatchHeader) -> ProducerStateError {
-        ProducerStateError::StaleEpoch {
-            producer: batch.producer_id,
-            epoch: batch.producer_epoch,
-            seen: self.epoch,
-        }
-    }
-
-    fn duplicate_of(&self, batch: &BatchHeader) -> Option<BatchMetadata> {
-        let same = |known: &&BatchMetadata| {
-            known.first_sequence() == batch.base_sequence
-                && known.last_sequence == batch.last_sequence()
-        };
-        let batches = self.batches.iter().find(same).copied();
-        batches.filter(|_| batch.producer_epoch == self.epoch)
-    }
-
-    fn check_sequence(&self, batch: &BatchHeader) -> Result<(), ProducerStateError> {
-        let last = self.batches.back();
-        let (expected, current) = match last {
-            Some(last) if batch.producer_epoch == self.epoch => (
-                increment_sequence(last.last_sequence, 1),
-                last.last_sequence,
-            ),
-            // Either a new epoch, or a producer that has no batches, as after a transaction marker.
-            _ => (0, -1),
-        };
-        if batch.base_sequence == expected {
-            return Ok(());
-        }
-        Err(ProducerStateError::OutOfOrder {
-            producer: batch.producer_id,
-            incoming: batch.base_sequence,
-            current,
-        })
-    }
-
-    fn check_marker(
-        &self,
-        batch: &BatchHeader,
-        marker: EndTxnMarker,
-        origin: AppendOrigin,
-    ) -> Result<Checked, ProducerStateError> {
-        self.check_epoch(batch)?;
-        let bumped = matches!(origin, AppendOrigin::Marker { transaction_version } if transaction_version >= EPOCH_BUMPED_SINCE);
-        // With transaction version 2, a marker's epoch is one higher than that of its batches. An equal epoch is valid only if the coordinator is retrying the
-        // marker, or the producer's epochs are exhausted.
-        let repeated = self.current_txn_first_offset.is_none()
-            || batch.producer_epoch == ProducerEpoch(i16::MAX);
-        if bumped && batch.producer_epoch == self.epoch && !repeated {
-            return Err(self.stale(batch));
-        }
-        if self.coordinator_epoch > marker.coordinator_epoch {
-            return Err(ProducerStateError::CoordinatorFenced {
-                producer: batch.producer_id,
-                epoch: marker.coordinator_epoch,
-                seen: self.coordinator_epoch,
-            });
-        }
-        Ok(Checked::Fresh)
-    }
 }
 
 #[cfg(test)]

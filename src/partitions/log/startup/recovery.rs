@@ -42,6 +42,8 @@ pub struct OpenLog {
     pub has_journal: bool,
     /// The cleaner may have compacted the log under an earlier `cleanup.policy`.
     pub was_compacted: bool,
+    /// The cleaner checkpoint, or 0.
+    pub cleaned_below: Offset,
 }
 
 /// Opens an existing log. `progress` is called with the bytes that recovery reads.

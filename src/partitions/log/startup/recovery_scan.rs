@@ -16,9 +16,7 @@ use crate::integrity::scan::{Depth, FoundBatch, Unchecked, looks_torn, scan_unch
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::partition::partition_log::remove_files;
 use crate::producers::expiry_marker::ExpiryMarker;
-use crate::producers::producer_recovery::{
-    ProducerSnapshots, Replayed, Sources, producer_snapshot_paths, record_producer, write_snapshot,
-};
+use crate::producers::producer_recovery::{ProducerSnapshots, Replayed, Sources, record_producer};
 use crate::producers::producer_state_manager::ProducerStateManager;
 use crate::segment::log_segment::{LARGEST_RELATIVE_OFFSET, LogSegment, WalkStep};
 use crate::segment::transaction_index::AbortedTxn;
@@ -112,9 +110,13 @@ impl Recovery<'_> {
             if at > first && (base_offset < end || is_gap) {
                 break;
             }
-            if at > first && self.producers.unknown_from.is_none() {
-                let paths = producer_snapshot_paths(self.dir, base_offset);
-                snapshots.extend(write_snapshot(self.storage, &paths, &self.producers.state)?);
+            if at > first {
+                let markers = (self.open.cleaned_below, self.open.log_start);
+                snapshots.extend(self.producers.write_snapshot(
+                    (self.storage, self.dir),
+                    base_offset,
+                    markers,
+                )?);
             }
             let is_whole = self.recover(segment, next_base)?;
             end = segment.state().blocks.end().offset;

@@ -301,3 +301,37 @@ fn a_settling_without_room_to_begin_forgets_no_file() {
     let path = Path::new(DIR).join(file_name(log.log_end_offset(), ".snapshot"));
     assert!(synced.contains(&(Op::Sync, path)), "{synced:?}");
 }
+
+/// A flushed log whose active segment is empty.
+fn rolled(disk: &FaultStorage) -> (Arc<dyn Storage>, PartitionLog) {
+    let storage: Arc<dyn Storage> = Arc::new(disk.clone());
+    let mut log = log(&storage, small());
+    (0..BATCHES).for_each(|n| _ = try_append(&mut log, n).unwrap());
+    log.roll().unwrap();
+    try_flush(&mut log).unwrap();
+    (storage, log)
+}
+
+#[test]
+fn a_replay_needs_no_room_for_its_snapshots() {
+    let disk = FaultStorage::new(Arc::new(MemStorage::default()));
+    let (_, mut log) = rolled(&disk);
+    let producers = log.producers().clone();
+    log.forget_producers(Offset::ZERO, Offset::ZERO).unwrap();
+    disk.room(0);
+    log.restore_producers(false).unwrap();
+    assert_eq!(log.producers().entries(), producers.entries());
+    assert_eq!(all_batches(&log, 0), expected(BATCHES));
+}
+
+#[test]
+fn a_clean_start_writes_nothing() {
+    let disk = FaultStorage::new(Arc::new(MemStorage::default()));
+    let (storage, mut closed) = rolled(&disk);
+    closed.close_clean().unwrap();
+    disk.take_calls();
+    drop(log(&storage, small()));
+    let mut calls = disk.take_calls();
+    calls.retain(|(op, _)| op.is_sync() || matches!(op, Op::Write | Op::Rename));
+    assert_eq!(calls, []);
+}

@@ -58,6 +58,7 @@ impl NewLog {
                 clean: false,
                 has_journal: false,
                 was_compacted: false,
+                cleaned_below: Offset::ZERO,
             },
             start,
             log: None,

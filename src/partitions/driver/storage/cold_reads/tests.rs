@@ -44,6 +44,7 @@ fn partition(index: i32) -> (ColdStorage, Arc<Partition>) {
         clean: true,
         has_journal: true,
         was_compacted: false,
+        cleaned_below: Offset::ZERO,
     };
     let log = open(Arc::new(disk.clone()), &dir, found, &|_| {}).unwrap();
     let place = Place {

@@ -5,13 +5,16 @@ use std::sync::Arc;
 
 use crate::cleaner::clean::tests::cleaner;
 use crate::integrity::verify::now;
-use crate::test_log::{DIR, append, clean, config, flush, log, open_log};
-use crate::test_txn::{txn_batch, txn_marker};
-use crate::{PartitionLog, open};
+use crate::test_log::{DIR, all_batches, append, clean, config, flush, log, open_log};
+use crate::test_txn::txn_batch;
+use crate::{OpenLog, PartitionLog, open};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::Storage;
-use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, TimestampMs};
+use dohle_base::types::{
+    AppendOrigin, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs,
+};
 use dohle_protocol::compression::Compression;
+use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::BatchBuilder;
 
 fn put(log: &mut PartitionLog, key: &[u8], value_bytes: usize) {
@@ -22,6 +25,12 @@ fn put(log: &mut PartitionLog, key: &[u8], value_bytes: usize) {
 
 #[test]
 fn a_replay_does_not_reopen_a_transaction_whose_marker_was_removed() {
+    // An expired producer loses its marker. A marker that bumps the epoch stays as an empty batch.
+    remove_marker_and_replay(ProducerEpoch(0), true);
+    remove_marker_and_replay(ProducerEpoch(1), false);
+}
+
+fn remove_marker_and_replay(marker_epoch: ProducerEpoch, expires: bool) {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
     let mut config = config();
     (config.cleanup_policy.compact, config.segment_bytes) = (true, 2000);
@@ -30,11 +39,22 @@ fn a_replay_does_not_reopen_a_transaction_whose_marker_was_removed() {
     put(&mut log, b"first", 1200);
     append(&mut log, &txn_batch(7, 0, 1));
     log.roll().unwrap();
-    let (marker, origin) = (txn_marker(7, false, 1), AppendOrigin::Coordinator);
-    log.append_as_leader(&marker, LeaderEpoch(0), origin, TimestampMs(1))
-        .unwrap();
+    let marker = EndTxnMarker {
+        committed: false,
+        coordinator_epoch: 0,
+    };
+    let marker = marker.to_batch(ProducerId(7), marker_epoch, TimestampMs(1));
+    log.append_as_leader(
+        &marker,
+        LeaderEpoch(0),
+        AppendOrigin::Coordinator,
+        TimestampMs(1),
+    )
+    .unwrap();
     put(&mut log, b"second", 1200);
-    log.expire_producers(now());
+    if expires {
+        log.expire_producers(now());
+    }
     for day in 0..4 {
         put(&mut log, b"other", 1);
         log.roll().unwrap();
@@ -44,17 +64,29 @@ fn a_replay_does_not_reopen_a_transaction_whose_marker_was_removed() {
         let cleaned = clean(&mut log, &mut cleaner(), end.0, day * 100_000_000);
         cleaned.unwrap().unwrap();
     }
-    let after_marker = log.read(Offset(2), 1, log.log_end_offset(), true).unwrap();
-    assert_eq!(after_marker.unwrap().first_offset, Offset(3));
+    assert!(!all_batches(&log, 0).contains(&(2, 0, 1)));
 
-    let state = open_log(config, false, log.log_end_offset().0);
-    let mut restarted = open(storage, Path::new(DIR), state, &|_| {}).unwrap();
-    restarted.set_cleaner_checkpoint(log.cleaner_checkpoint());
-    assert_eq!(restarted.first_unstable_offset(), None);
-    restarted.require_recovery();
-    restarted.recover_copy().unwrap();
-    assert_eq!(restarted.first_unstable_offset(), None);
-    restarted.forget_producers(Offset(2), Offset(2)).unwrap();
-    restarted.restore_producers(false).unwrap();
-    assert_eq!(restarted.first_unstable_offset(), None);
+    let end = log.log_end_offset();
+    let state = OpenLog {
+        cleaned_below: end,
+        ..open_log(config, false, end.0)
+    };
+    let mut log = open(storage, Path::new(DIR), state, &|_| {}).unwrap();
+    let check = |log: &mut PartitionLog| {
+        assert_eq!(log.first_unstable_offset(), None);
+        put(log, b"other", 1);
+        log.truncate_to(end).unwrap();
+        assert_eq!(log.first_unstable_offset(), None);
+    };
+    // The snapshot at the active segment is right without the cleaner checkpoint.
+    check(&mut log);
+    // A full cleaning sets the checkpoint back.
+    log.set_cleaner_checkpoint(Some(end));
+    log.set_cleaner_checkpoint(None);
+    log.require_recovery();
+    log.recover_copy().unwrap();
+    check(&mut log);
+    log.forget_producers(Offset(2), Offset(2)).unwrap();
+    log.restore_producers(false).unwrap();
+    check(&mut log);
 }

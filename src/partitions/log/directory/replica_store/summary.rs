@@ -181,6 +181,7 @@ impl ReplicaStore {
             clean: true,
             has_journal: true,
             was_compacted: checkpointed.cleaned.is_some(),
+            cleaned_below: checkpointed.cleaned.unwrap_or_default(),
         };
         let mut log = PartitionLog::from_summary(
             Arc::clone(&self.storage),

@@ -124,6 +124,9 @@ impl Run {
         let (log, history) = (&mut self.node.log, &mut self.history);
         history.forgotten_below = Offset::ZERO;
         history.epoch += 1;
+        if kind == Kind::Repair {
+            history.on_power_failure_with_damage();
+        }
         if matches!(kind, Kind::Reset | Kind::Download) {
             // A log that starts at the new offset must also have the new state.
             if [log.log_start_offset(), log.log_end_offset()] == [plan.offset; 2] {
@@ -188,8 +191,7 @@ impl Run {
             }
             let history = &mut self.history;
             if kind == Kind::PowerFailure {
-                // Recovery continues from the snapshot after the damage, which may have lost its second file.
-                (history.thinned_below, history.may_lack_offsets) = (history.end, true);
+                history.on_power_failure_with_damage();
             }
             // No repair restores a batch below the log start.
             if let Some(lost) = damaged.iter().rfind(|range| range.first < history.start) {

@@ -126,6 +126,11 @@ impl History {
         }
     }
 
+    /// Recovery continues from the snapshot after the damage, which may have lost its second file.
+    pub fn on_power_failure_with_damage(&mut self) {
+        (self.thinned_below, self.may_lack_offsets) = (self.end, true);
+    }
+
     /// Drops or confirms batches, until the history ends like the log.
     pub fn end_at(&mut self, end: Offset) {
         let is_below = |batch: &Written| batch.header.next_offset() <= end;

@@ -40,7 +40,8 @@ pub fn check_forgotten(log: &PartitionLog, history: &History) {
                 >= history.forgotten_below
                 || entry.current_txn_first_offset.is_some()
                 || history.may_lack_offsets && entry.batches.is_empty(),
-            "expired producer {producer} is revived"
+            "expired producer {producer} is revived as {entry:?}, despite {:?}",
+            log.expiry_marker()
         );
     }
 }

@@ -68,7 +68,12 @@ impl Run {
     /// Omits half of the rare operations, and makes some others frequent. A fault that needs three rare operations in a row is then found much sooner.
     pub fn vary_weights(&mut self) {
         for (kind, weight) in &mut self.weights {
-            if !matches!(kind, Kind::Append | Kind::HighWatermark) {
+            // A cleaning needs closed segments without open transactions.
+            let compacts = self.config.cleanup_policy.compact
+                && matches!(kind, Kind::Compact | Kind::Commit | Kind::Roll);
+            if compacts {
+                *weight = 8;
+            } else if !matches!(kind, Kind::Append | Kind::HighWatermark) {
                 *weight = [0, 0, *weight, 8.max(*weight)][self.random.random_range(0..4)];
             }
         }

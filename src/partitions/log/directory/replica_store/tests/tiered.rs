@@ -127,11 +127,31 @@ fn a_release_during_a_repair_preserves_the_producers() {
     produce(&mut log, 0);
     log.roll().unwrap();
     fill(&mut log, 2);
+    flush(&mut log);
     log.forget_producers(Offset(0), Offset(0)).unwrap();
+    let first = disk.steps();
     release_all(&mut log);
-    after_each_crash(&disk, disk.steps(), |found, case| {
+    after_each_crash(&disk, first, |found, case| {
         assert_eq!(last_offset(found), Some(0), "{case}");
     });
+}
+
+#[test]
+fn an_export_restores_a_displaced_producer_without_reading_a_large_segment() {
+    let (disk, _logs, mut log) = tiered(&[DIR]);
+    produce(&mut log, 0);
+    (0..900).for_each(|_| _ = append(&mut log, &batch(NOW.0, 1, 10_000)));
+    log.roll().unwrap();
+    (1..=5).for_each(|sequence| produce(&mut log, sequence));
+    for (high_watermark, expected) in [(900, 0), (901, 1)] {
+        log.on_high_watermark_updated(Offset(high_watermark));
+        let calls = disk.calls();
+        assert_eq!(
+            log.inherited_producers(Offset(800)).unwrap().len(),
+            expected
+        );
+        assert!(disk.calls() - calls < 20);
+    }
 }
 
 #[test]
