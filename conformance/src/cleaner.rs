@@ -302,8 +302,9 @@ pub fn clean(
     let mut log = open_log(storage, dir)?;
     let mut cleaner = Cleaner::new(134_217_728, 0.9, 524_288 / 2);
     let mut after = Vec::new();
+    // Kafka's high watermark only bounds each pass. While a producer has uncommitted batches, dohle would keep another of its headers.
+    log.on_high_watermark_updated(log.log_end_offset());
     for cleaning in cleanings {
-        log.on_high_watermark_updated(Offset(cleaning.high_watermark));
         let now = TimestampMs(cleaning.now);
         let nothing = || io::Error::other("nothing to clean");
         let plan = log

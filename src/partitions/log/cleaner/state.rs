@@ -362,7 +362,9 @@ impl PartitionLog {
             })
             .take_while(|segment| segment.base_offset < found.first_uncleanable)
             .collect();
-        let last_records = self.last_records(found.first_uncleanable, high_watermark)?;
+        // The caller's bound is lower while the log waits for a backup or a table.
+        let committed = high_watermark.max(self.high_watermark);
+        let last_records = self.last_records(found.first_uncleanable, committed)?;
         let start = self
             .segments
             .first()
