@@ -189,10 +189,12 @@ impl LogDirs {
         let dir_path = dir.path().display();
         dohle_base::error!(dir = %dir_path, count = partitions, "partitions are offline because their log directory failed");
         let reason = dir.failure().unwrap_or_default();
-        let first = self.places.first();
-        let fatal = if first.is_some_and(|place| !place.dir.is_online()) {
+        let first = self.places.first().map(|place| &place.dir);
+        let fatal = if let Some(first) = first.filter(|first| !first.is_online()) {
             format!(
-                "the log directory {dir_path}, which holds the cluster's metadata, has failed ({reason})"
+                "the log directory {}, which holds the cluster's metadata, has failed ({})",
+                first.path().display(),
+                first.failure().unwrap_or_default()
             )
         } else if self.offline() == self.places.len() {
             format!("all log directories have failed; the last to fail was {dir_path} ({reason})")
