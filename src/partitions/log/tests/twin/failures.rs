@@ -13,6 +13,7 @@ use crate::integrity::verify::now;
 use crate::segment::log_segment::LogSegment;
 use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::fault::{EIO, FailurePoint, Op};
+use dohle_base::disk::storage::Storage;
 use dohle_base::types::Offset;
 
 impl Run {
@@ -50,6 +51,10 @@ impl Run {
             {
                 self.history.end_at(end);
             }
+        }
+        if kind == Kind::Repair && first.0 == Op::SyncDir {
+            // Until the directory is synced, a power failure restores the damaged segment, which is then repaired again.
+            self.node.disk.sync_dir(self.node.log.directory()).unwrap();
         }
         let must_complete = matches!(
             kind,
