@@ -238,11 +238,10 @@ impl Replayed {
         if self.unknown_from.is_none() {
             self.state
                 .end_unmarked_transactions(cleaned.min(base_offset), log_start.min(base_offset));
-            let written = write_snapshot(
-                storage,
-                &producer_snapshot_paths(dir, base_offset),
-                &self.state,
-            );
+            let paths = producer_snapshot_paths(dir, base_offset);
+            // A snapshot without its second file would lack the earlier batches, which a replay can find.
+            let written = write_snapshot(storage, &paths, &self.state)
+                .inspect_err(|_| drop(remove_files(storage, &paths)));
             unless_full(
                 written.map(|new| files = new),
                 dir,
