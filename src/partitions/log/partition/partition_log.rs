@@ -125,7 +125,7 @@ pub struct PartitionLog {
     pub(crate) stored_expiry: ExpiryMarker,
     pub(crate) log_start: Offset,
     pub(crate) log_end: Offset,
-    /// The last value from `on_high_watermark_updated`. It only decides which transactions are stable.
+    /// The last value from `on_high_watermark_updated`. Transactions below it are stable, and only an unclean election truncates batches below it.
     pub(crate) high_watermark: Offset,
     /// The recovery point: all records below it are durable in the log's own files.
     pub(crate) flushed: Offset,

@@ -27,6 +27,7 @@ use dohle_base::types::Offset;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::BatchHeader;
 
+/// The largest segment that `inherited_producers` replays. The partition serves no clients meanwhile.
 const MAX_INHERITANCE_REPLAY_BYTES: u32 = 8 << 20;
 
 pub(crate) fn invalid(error: impl Into<Box<dyn Error + Send + Sync>>) -> io::Error {
