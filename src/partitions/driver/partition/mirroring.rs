@@ -118,6 +118,7 @@ impl Partition {
     pub fn lacks_predecessor(&self, batch: &BatchHeader) -> bool {
         let state = self.state.lock();
         state.log().producers().entry(batch.producer_id).is_none()
+            || state.log().follows_only_marker(batch)
             || state
                 .log()
                 .follows_lost_batches(batch, state.assignment.leader_epoch)

@@ -4,7 +4,7 @@
 //! flushed their own files.
 
 use std::collections::HashMap;
-use std::io;
+use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use super::journal::{ENTRY_HEADER_BYTES, EntryKind, JournalKey, path};
 use super::journal_groups::{Group, Groups, u32_at};
 use crate::integrity::{ReplicaAnswer, ReplicaSource};
 use crate::partition::append::AppendError;
+use crate::partition::flush::FlushPoint;
 use crate::partition::partition_log::{PartitionLog, ReadError};
 use dohle_base::cold::ColdSort;
 use dohle_base::disk::is_process_limit;
@@ -179,6 +180,44 @@ impl JournalContents {
         Ok(appended)
     }
 
+    /// Only those entries of a running log that the journal still needs, because they end above its recovery point. The others may be overwritten at any time.
+    pub(crate) fn unreleased(mut self, key: JournalKey, recovery_point: Offset) -> Self {
+        self.logs.retain(|other, _| *other == key);
+        if let Some(entries) = self.logs.get_mut(&key) {
+            let first = entries
+                .iter()
+                .rposition(|entry| entry.from <= recovery_point);
+            entries.drain(..first.unwrap_or(0));
+        }
+        self
+    }
+
+    /// Writes a log's batches that precede `end` to their positions in its segment. Stops at a gap, because only the position of `end` is known.
+    pub(crate) fn write_into(
+        &self,
+        key: JournalKey,
+        segment: &dyn File,
+        end: FlushPoint,
+    ) -> io::Result<()> {
+        let (mut next, mut position) = (end.offset, u64::from(end.position));
+        for entry in self.logs.get(&key).into_iter().flatten().rev() {
+            let bytes = entry.read()?;
+            // Entries overlap if a flush was abandoned after its write.
+            let batches = Batches::new(&bytes).map_while(Result::ok);
+            let earlier = batches.take_while(|(header, _)| header.next_offset() <= next);
+            let (len, reached) = earlier.fold((0, None), |(len, _), (header, batch)| {
+                (len + batch.len(), Some(header.next_offset()))
+            });
+            if reached == Some(next)
+                && let Some((start, bytes)) = position.checked_sub(len as u64).zip(bytes.get(..len))
+            {
+                segment.write_at(&mut [IoSlice::new(bytes)], start)?;
+                (next, position) = (entry.from, start);
+            }
+        }
+        Ok(())
+    }
+
     /// Whether the log has entries. If so, it must be flushed before the journal is emptied.
     pub fn knows(&self, log: &PartitionLog) -> bool {
         self.contains((log.topic_id(), log.topic_partition().partition))
@@ -248,6 +287,9 @@ impl JournalContents {
         let Some(entries) = self.logs.get(&key) else {
             return Ok(0);
         };
+        if !self.has_gaps {
+            restore_damaged_epochs(log, entries)?;
+        }
         repair_from_journal(log, entries)?;
         let mut appended = 0;
         for entry in entries {
@@ -314,6 +356,26 @@ impl ReplicaSource for JournalSource<'_> {
             aborted: Vec::new(),
         }
     }
+}
+
+/// Recovery learns the newest epochs from the batches, so it misses the start of one in a damaged range. No repair would then accept that batch.
+fn restore_damaged_epochs(log: &mut PartitionLog, entries: &[Journaled]) -> io::Result<()> {
+    let ranges = log.damage().into_iter().flat_map(|segment| segment.ranges);
+    for range in ranges
+        .filter(|range| range.first >= log.recovery_point())
+        .collect::<Vec<_>>()
+    {
+        let first = entries.iter().rposition(|entry| entry.from <= range.first);
+        let overlapping = entries.iter().skip(first.unwrap_or(0));
+        for entry in overlapping.take_while(|entry| entry.from < range.end) {
+            for header in entry.headers()? {
+                let (epoch, start) = (header.leader_epoch, header.base_offset);
+                log.epochs_dirty |= (range.first..range.end).contains(&start)
+                    && log.epochs.insert_within(epoch, start, range.end);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Repairs the damaged ranges whose batches are in the journal, before the journal is emptied.

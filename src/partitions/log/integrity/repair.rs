@@ -18,6 +18,7 @@ use super::repair_target::Target;
 use super::scan::{Depth, FoundBatch};
 use super::skip::{Skip, SkipPlan, Skipped};
 use super::stored::{BEGINNING, Part, StoredSegment, aborted_in};
+use super::verify::DamagedIndexes;
 use crate::cleaner::CleanedSegment;
 use crate::cleaner::swap::remove_cleaned;
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
@@ -101,7 +102,7 @@ impl PartitionLog {
         if active.state().blocks.list().is_empty() {
             // An empty segment cannot be closed, and its indexes need no entries.
             active.reset_aborted(storage)?;
-            active.state().damaged_index = None;
+            active.state().damaged_indexes = DamagedIndexes::default();
         }
         self.roll()
     }
@@ -142,7 +143,7 @@ impl PartitionLog {
             // Close the file so that it is reopened, because an operator may have restored it.
             segment.close_file();
         }
-        let has_damaged_index = segment.state().damaged_index.is_some();
+        let has_damaged_index = segment.state().damaged_indexes.any();
         let plan = RepairPlan {
             segment: stored,
             file: segment.file(&*self.storage)?,

@@ -34,6 +34,11 @@ pub trait ReplicaSource {
 
     fn read(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer;
 
+    /// Like `read`, but may omit the aborted transactions, so that a replica with a damaged transaction index can respond.
+    fn read_records(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
+        self.read(replica, offset)
+    }
+
     /// A backup, which may reflect an earlier compaction or a different log history. Its batches are used only if they match a block's checksum.
     fn backup(&self) -> Option<&dyn ReplicaSource> {
         None
@@ -124,7 +129,8 @@ impl Replicas<'_> {
                 records,
                 aborted: Vec::new(),
             },
-            None => self.source.read(replica, offset),
+            None if self.aborted.is_some() => self.source.read(replica, offset),
+            None => self.source.read_records(replica, offset),
         };
         if let ReplicaAnswer::Records { records, .. } = &answer
             && !self.is_compacted

@@ -63,7 +63,7 @@ impl<'a> ReplicaReader<'a> {
         if self.source.is_cancelled() {
             return Some(ReadOutcome::Unreachable);
         }
-        let records = match self.source.read(self.replica, offset) {
+        let records = match self.source.read_records(self.replica, offset) {
             ReplicaAnswer::Records { records, .. } => records,
             ReplicaAnswer::Damaged { until }
             | ReplicaAnswer::SuspectsGap { until }

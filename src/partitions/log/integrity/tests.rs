@@ -128,27 +128,33 @@ impl ReplicaSource for Others<'_> {
     }
 
     fn read(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
+        let mut answer = self.read_records(replica, offset);
+        if let ReplicaAnswer::Records { aborted, .. } = &mut answer {
+            let log = self.0[replica.0 as usize].unwrap();
+            let Ok(found) = log.collect_aborted(offset, log.log_end_offset()) else {
+                return ReplicaAnswer::Unreachable;
+            };
+            aborted.extend(found.iter().map(|txn| (txn.producer_id, txn.first_offset)));
+        }
+        answer
+    }
+
+    fn read_records(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
         let Some(log) = self.0[replica.0 as usize] else {
             return ReplicaAnswer::Unreachable;
         };
         match read(log, offset.0, 700) {
+            // A broker responds with KAFKA_STORAGE_ERROR.
+            Err(range) if !range.has_records() => ReplicaAnswer::Unreachable,
             Err(range) if is_suspected(log, &range) => {
                 ReplicaAnswer::SuspectsGap { until: range.end }
             }
             Err(range) => ReplicaAnswer::Damaged { until: range.end },
             Ok(records) if records.is_empty() => ReplicaAnswer::Absent,
-            Ok(records) => {
-                let aborted = log
-                    .collect_aborted(offset, log.log_end_offset())
-                    .unwrap_or_default();
-                ReplicaAnswer::Records {
-                    records: records.into(),
-                    aborted: aborted
-                        .iter()
-                        .map(|txn| (txn.producer_id, txn.first_offset))
-                        .collect(),
-                }
-            }
+            Ok(records) => ReplicaAnswer::Records {
+                records: records.into(),
+                aborted: Vec::new(),
+            },
         }
     }
 }

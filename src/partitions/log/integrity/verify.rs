@@ -72,7 +72,26 @@ pub struct Verdict {
 #[derive(Debug)]
 enum Finding {
     Block(Verdict),
-    Index(&'static str),
+    Indexes(DamagedIndexes),
+}
+
+/// The index files of a segment that are known to be damaged.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct DamagedIndexes {
+    /// The suffix of one of the `INDEXES`. No lookup can use the segment.
+    pub lookup: Option<&'static str>,
+    /// The transaction index, which only `read_committed` needs.
+    pub aborted: bool,
+}
+
+impl DamagedIndexes {
+    pub fn any(self) -> bool {
+        self != Self::default()
+    }
+
+    pub fn suffixes(self) -> impl Iterator<Item = &'static str> {
+        (self.aborted.then_some(".txnindex").into_iter()).chain(self.lookup)
+    }
 }
 
 /// The known integrity of one segment. Shared with the threads that verify it.
@@ -81,8 +100,7 @@ pub struct SegmentState {
     pub blocks: Blocks,
     /// `None` while the indexes are in memory, and until the files of an earlier release are first read.
     pub index_checksums: Option<IndexChecksums>,
-    /// The suffix of an index file that is damaged.
-    pub damaged_index: Option<&'static str>,
+    pub damaged_indexes: DamagedIndexes,
     /// The log is not known to be compacted, so a gap between offsets is suspicious.
     pub is_dense: bool,
     /// The manifest lacks something that verification has learned.
@@ -112,7 +130,7 @@ impl SegmentState {
         Self {
             blocks,
             index_checksums: None,
-            damaged_index: None,
+            damaged_indexes: DamagedIndexes::default(),
             is_dense: false,
             is_changed: false,
             was_deleted: false,
@@ -254,7 +272,11 @@ impl SegmentState {
         for finding in std::mem::take(&mut self.findings) {
             match finding {
                 Finding::Block(verdict) => self.apply(verdict),
-                Finding::Index(suffix) => self.damaged_index = Some(suffix),
+                Finding::Indexes(found) => {
+                    let known = &mut self.damaged_indexes;
+                    known.lookup = known.lookup.or(found.lookup);
+                    known.aborted |= found.aborted;
+                }
             }
         }
     }
@@ -263,9 +285,7 @@ impl SegmentState {
         if verdict.has_unindexed_abort || verdict.parts.iter().any(Block::is_damaged) {
             count_finding();
         }
-        if verdict.has_unindexed_abort {
-            self.damaged_index = Some(".txnindex");
-        }
+        self.damaged_indexes.aborted |= verdict.has_unindexed_abort;
         let index = self.blocks.index_at(verdict.start.position);
         let current = self.blocks.iter_from(index).next();
         if current != Some((verdict.start, verdict.block)) {

@@ -50,7 +50,7 @@ impl PartitionLog {
         }
         // Damage in the active segment's indexes is recorded only in the manifest that is written at close.
         let needs_manifest =
-            self.is_manifest_stale() || self.active()?.state().damaged_index.is_some();
+            self.is_manifest_stale() || self.active()?.state().damaged_indexes.any();
         let is_incomplete =
             self.lacks_snapshot() && (creates_files || self.closed_at != Some(self.log_end));
         if is_incomplete || self.log_end != Offset::ZERO && needs_manifest {

@@ -44,6 +44,20 @@ impl LeaderEpochCache {
         true
     }
 
+    /// Records an epoch that was missed because its first batches are damaged. Returns false unless it fits between the epochs of `start` and `end`.
+    pub(crate) fn insert_within(&mut self, epoch: LeaderEpoch, start: Offset, end: Offset) -> bool {
+        let fits = self.epoch_of(start) < Some(epoch) && Some(epoch) <= self.epoch_of(end);
+        if fits {
+            let later = self
+                .entries
+                .split_off(self.entries.partition_point(|(_, begin)| *begin <= start));
+            for (epoch, start) in [(epoch, start)].into_iter().chain(later) {
+                self.assign(epoch, start);
+            }
+        }
+        fits
+    }
+
     /// The epoch that contains an offset.
     pub fn epoch_of(&self, offset: Offset) -> Option<LeaderEpoch> {
         let after = self.entries.partition_point(|(_, start)| *start <= offset);

@@ -309,25 +309,30 @@ impl PartitionLog {
         source: AppendSource<'_>,
         now: TimestampMs,
     ) -> Result<(), ProducerRejection> {
-        let (Ok(header), Some(tracking)) = (BatchHeader::parse(batch), &mut self.tracking) else {
+        let Some(header) = BatchHeader::parse(batch)
+            .ok()
+            .filter(BatchHeader::has_producer_id)
+        else {
             return Ok(());
         };
-        if !header.has_producer_id() || self.producers.entry(header.producer_id).is_some() {
+        let is_new = self.producers.entry(header.producer_id).is_none();
+        let accepts_any_sequence = is_new || self.follows_only_marker(&header);
+        let Some(tracking) = self.tracking.as_mut().filter(|_| accepts_any_sequence) else {
             return Ok(());
-        }
+        };
         let holder = Holder::new(source.client, &self.topic_partition.topic);
         let demand = Demand {
             bytes: PRODUCER_BYTES,
             is_new: true,
         };
-        let is_full = !tracking.schedule.pool.admits(&holder, demand);
+        let is_full = is_new && !tracking.schedule.pool.admits(&holder, demand);
         let batch = FirstBatch {
             partition: tracking.partition,
             header: &header,
             may_follow_rejection: source.may_follow_rejection,
         };
         let admitted = tracking.schedule.rejected.lock().admit(batch, is_full, now);
-        tracking.admitted = admitted.is_ok().then_some((header.producer_id, holder));
+        tracking.admitted = (is_new && admitted.is_ok()).then_some((header.producer_id, holder));
         admitted
     }
 }

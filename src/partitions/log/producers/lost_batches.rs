@@ -1,6 +1,6 @@
-//! Lets a running idempotent producer continue after a restore has lost its newest batches.
+//! Lets a running producer continue if the log lacks its newest batches, because a restore has lost them or retention has deleted them.
 //!
-//! The restored log has an earlier sequence number of that producer. No error would help: librdkafka treats OUT_OF_ORDER_SEQUENCE_NUMBER as fatal, and also
+//! A restored log has an earlier sequence number of that producer. No error would help: librdkafka treats OUT_OF_ORDER_SEQUENCE_NUMBER as fatal, and also
 //! UNKNOWN_PRODUCER_ID for a batch that was in flight during the outage. The log therefore accepts one gap, as it does from a producer that it does not know.
 //!
 //! Every restore raises the leader epoch far beyond those in the log. The epoch of the producer's last batch thus shows whether a restore has followed it, on every
@@ -29,12 +29,22 @@ impl PartitionLog {
     ) -> Result<Checked, ProducerStateError> {
         match self.producers.check(batch, marker, origin) {
             Err(ProducerStateError::OutOfOrder { .. })
-                if self.follows_lost_batches(batch, epoch) =>
+                if self.follows_lost_batches(batch, epoch) || self.follows_only_marker(batch) =>
             {
                 Ok(Checked::Fresh)
             }
             checked => checked,
         }
+    }
+
+    /// Whether `batch` continues the sequence of a producer of which this log has seen only a marker. The producer's batches were deleted before this
+    /// replica fetched or replayed them, and a marker has no sequence number. Kafka would expect 0, which is fatal for a producer that keeps its epoch between
+    /// transactions. `Verifications::check` still requires 0 from one that does not.
+    pub fn follows_only_marker(&self, batch: &BatchHeader) -> bool {
+        let entry = self.producers.entry(batch.producer_id);
+        entry.is_some_and(|entry| entry.batches.is_empty() && entry.epoch == batch.producer_epoch)
+            && batch.is_transactional()
+            && batch.base_sequence > 0
     }
 
     /// Whether a restore may have lost batches between the producer's last one and `batch`. Never true in a transaction, which must not commit without
@@ -130,6 +140,30 @@ mod tests {
                 expected,
                 "row {row}"
             );
+        }
+    }
+
+    #[test]
+    fn a_producer_continues_after_its_marker_unless_each_transaction_has_its_own_epoch() {
+        use crate::test_txn::{txn_batch, txn_marker};
+        for (joins, expected) in [(false, Ok(1)), (true, Err(OutOfOrderSequenceNumber))] {
+            let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+            let (mut log, now) = (log(&storage, config()), TimestampMs(1000));
+            log.require_verification();
+            let marker = txn_marker(7, true, 1);
+            log.append_as_leader(&marker, LeaderEpoch(0), AppendOrigin::Coordinator, now)
+                .unwrap();
+            let new = crate::NewTransaction {
+                producer_id: ProducerId(7),
+                epoch: ProducerEpoch(0),
+                base_sequence: 5,
+                joins,
+            };
+            let guard = log.begin_transaction(new, now).unwrap().unwrap();
+            log.transaction_verified(new.producer_id, guard);
+            let overtaking = send(&mut log, 0, &txn_batch(7, 6, 1));
+            assert_eq!(overtaking, Err(OutOfOrderSequenceNumber));
+            assert_eq!(send(&mut log, 0, &txn_batch(7, 5, 1)), expected);
         }
     }
 

@@ -144,21 +144,23 @@ pub(crate) fn write_snapshot_parts(
     paths: &[PathBuf; 2],
     parts: [Vec<u8>; 2],
 ) -> io::Result<Vec<Arc<dyn File>>> {
+    let mut is_changed = false;
     let write = |(path, bytes): (&PathBuf, Vec<u8>)| {
         let file = storage.open(path, OpenMode::Create)?;
         file.truncate(0)?;
-        if let Err(error) = file.write_at(&mut [IoSlice::new(&bytes)], 0) {
-            // A partial snapshot is useless. Startup ignores it if this deletion fails.
-            let _ = remove_files(storage, paths);
-            return Err(error);
-        }
-        Ok(file)
+        is_changed = true;
+        file.write_at(&mut [IoSlice::new(&bytes)], 0).map(|()| file)
     };
     let parts = paths.iter().zip(parts);
-    parts
+    let written: io::Result<_> = parts
         .filter(|(_, bytes)| !bytes.is_empty())
         .map(write)
-        .collect()
+        .collect();
+    if written.is_err() && is_changed {
+        // Without its second file, the snapshot would hide the earlier batches, which a replay can find.
+        let _ = remove_files(storage, paths);
+    }
+    written
 }
 
 /// Does nothing if the snapshot is missing.
@@ -196,7 +198,13 @@ impl StagedSnapshot {
         dir: &Path,
         offset: Offset,
     ) -> io::Result<()> {
-        for (from, to) in self.0.iter().zip(producer_snapshot_paths(dir, offset)) {
+        // The snapshot itself comes last, so that an error cannot leave it without its second file.
+        for (from, to) in self
+            .0
+            .iter()
+            .zip(producer_snapshot_paths(dir, offset))
+            .rev()
+        {
             storage.rename(from, &to)?;
         }
         storage.sync_dir(dir)
@@ -240,9 +248,7 @@ impl Replayed {
             self.state
                 .end_unmarked_transactions(cleaned.min(base_offset), log_start.min(base_offset));
             let paths = producer_snapshot_paths(dir, base_offset);
-            // A snapshot without its second file would lack the earlier batches, which a replay can find.
-            let written = write_snapshot(storage, &paths, &self.state)
-                .inspect_err(|_| drop(remove_files(storage, &paths)));
+            let written = write_snapshot(storage, &paths, &self.state);
             unless_full(
                 written.map(|new| files = new),
                 dir,
@@ -348,10 +354,10 @@ impl Sources<'_> {
         segment: &mut LogSegment,
         producers: &mut Replayed,
     ) -> io::Result<()> {
-        let damaged_index = segment.state().damaged_index;
+        let damaged_indexes = segment.state().damaged_indexes;
         let aborted = producers.replay(self, segment, segment.all_offsets())?;
         // Discard any index damage that the replay has reported, because it compared the batches with the index that is replaced here.
-        segment.state().damaged_index = damaged_index;
+        segment.state().damaged_indexes = damaged_indexes;
         segment.reset_aborted(self.storage)?;
         for aborted in aborted {
             segment.record_aborted(self.storage, aborted)?;

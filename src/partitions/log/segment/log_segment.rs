@@ -269,6 +269,14 @@ impl LogSegment {
         }
     }
 
+    /// Closes the file as the cache of open files does.
+    #[cfg(test)]
+    pub(crate) fn evict_file(&self) {
+        let cache = dohle_base::disk::open_files::OpenFiles::new(1);
+        cache.add(&self.file);
+        cache.close_half();
+    }
+
     /// See `OpenFile::check_if_evicted`.
     pub(crate) fn check_if_evicted(
         &self,

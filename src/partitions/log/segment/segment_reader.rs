@@ -15,7 +15,7 @@ use super::log_segment::LogSegment;
 use super::offset_index;
 use super::transaction_index::TxnIndexSearchResult;
 use crate::integrity::blocks::Point;
-use crate::integrity::verify::{Readable, now};
+use crate::integrity::verify::{DamagedIndexes, Readable, now};
 use crate::integrity::{DamagedRange, SegmentVerifier};
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use dohle_base::disk::log_dir_storage::is_damage;
@@ -401,16 +401,21 @@ impl ReadGuard<'_> {
         })
     }
 
-    /// Verifies the index files.
+    /// Verifies the offset index and the time index.
     pub(crate) fn require_indexes(&self) -> io::Result<()> {
+        self.require_intact(|damaged| damaged.lookup)
+    }
+
+    /// `select` returns the suffix of a damaged file that the caller needs.
+    fn require_intact(&self, select: fn(DamagedIndexes) -> Option<&'static str>) -> io::Result<()> {
         let segment = self.reader.segment;
         let state = segment.state();
-        let (damaged, is_trusted) = (state.damaged_index, state.are_indexes_trusted());
+        let (damaged, is_trusted) = (select(state.damaged_indexes), state.are_indexes_trusted());
         drop(state);
         if damaged.is_none() && !is_trusted {
             self.verify(None)?;
         }
-        let damaged = segment.state().damaged_index;
+        let damaged = select(segment.state().damaged_indexes);
         damaged.map_or(Ok(()), |suffix| Err(segment.index_damage(suffix).into()))
     }
 
@@ -437,10 +442,10 @@ impl ReadGuard<'_> {
         if segment.has_aborted() {
             self.reader.expect_open(|| segment.is_aborted_open())?;
             self.notice_changes(segment.aborted_file(storage)?.as_deref())?;
-        } else if segment.state().damaged_index != Some(".txnindex") {
+        } else if !segment.state().damaged_indexes.aborted {
             return Ok(());
         }
-        self.require_indexes()
+        self.require_intact(|damaged| damaged.aborted.then_some(".txnindex"))
     }
 
     /// Stops trusting the block at `position` if that byte has to be read from the disk.

@@ -190,7 +190,7 @@ struct OpeningLog<'a> {
     open: &'a OpenLog,
     contents: FolderContents<'a>,
     epochs: LeaderEpochCache,
-    /// The checkpoint's epochs, if the log start had passed the manifest's end. The epochs between the two offsets are then unknown.
+    /// The checkpoint's epochs, if they do not reach down to the manifest's end: the log start had passed it, or the checkpoint is lost.
     epochs_after_gap: Option<LeaderEpochCache>,
     are_epochs_changed: bool,
 }
@@ -206,7 +206,7 @@ impl<'a> OpeningLog<'a> {
         let (mut epochs, mut epochs_after_gap) = (in_file.clone(), None);
         // The epoch checkpoint has no checksum, so the manifest takes precedence for the offsets that it covers.
         if let Some(manifest) = &contents.manifest {
-            if (epochs.first()).is_some_and(|(_, start)| *start > manifest.end()) {
+            if (epochs.first()).is_none_or(|(_, start)| *start > manifest.end()) {
                 epochs_after_gap = Some(LeaderEpochCache::new(epochs.clone()));
             }
             epochs.retain(|(_, start)| *start >= manifest.end());

@@ -153,7 +153,8 @@ impl Recovery<'_> {
         };
         let from = self.start_scan(segment)?;
         let unknown_before = self.producers.unknown_from;
-        let (mut listed, damaged_index) = (from..Offset(i64::MAX), segment.state().damaged_index);
+        let (mut listed, damaged_indexes) =
+            (from..Offset(i64::MAX), segment.state().damaged_indexes);
         while let Some(step) = segment.walk(self.storage, self.recorded_epochs, &mut listed)? {
             match step {
                 WalkStep::Batches(batches) => batches
@@ -173,7 +174,7 @@ impl Recovery<'_> {
             }
         }
         // Discard any index damage that the walk has reported, because it compared the batches with an index that was still being rebuilt.
-        segment.state().damaged_index = damaged_index;
+        segment.state().damaged_indexes = damaged_indexes;
         segment.keep_largest(known_largest);
         let is_unlisted = segment.state().blocks.end().position < segment.size();
         let is_whole = self.recover_unlisted(segment, next_base)?;

@@ -6,6 +6,7 @@
 mod calls;
 mod failures;
 mod history;
+mod journal_damage;
 mod kinds;
 mod node;
 mod observations;
@@ -126,6 +127,33 @@ fn twins_are_indistinguishable_after_a_late_repair() {
         });
     }
     assert_eq!(failures.0, 0, "failed runs");
+}
+
+#[test]
+fn twins_are_indistinguishable_after_damage_to_journaled_records() {
+    let (mut damaged, mut failures) = (0, Failures::default());
+    let seeds = seeds("DOHLE_TWIN_SEEDS", 32);
+    for seed in seeds.clone() {
+        failures.catch(|| {
+            let mut run = Run::new(seed, seed % 2 == 1);
+            run.vary_weights();
+            for _ in 0..6 {
+                for _ in 0..8 {
+                    let kind = run.random_kind();
+                    run.perform(kind);
+                }
+                if run.damage_journaled() {
+                    damaged += 1;
+                    run.check();
+                }
+            }
+        });
+    }
+    assert_eq!(failures.0, 0, "failed runs");
+    assert!(
+        damaged >= seeds.count(),
+        "records rarely depend on the journal"
+    );
 }
 
 #[test]

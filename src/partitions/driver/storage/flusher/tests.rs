@@ -50,6 +50,7 @@ fn start(storage: Arc<dyn Storage>) -> (LogManager, Vec<PartitionLog>) {
 struct World {
     disk: CrashStorage,
     faults: FaultStorage,
+    logs: LogManager,
     manual: ManualFlusher,
     partitions: Vec<Arc<Partition>>,
 }
@@ -93,6 +94,7 @@ impl World {
             manual: ManualFlusher::new(flusher).unwrap(),
             disk,
             faults,
+            logs,
         }
     }
 

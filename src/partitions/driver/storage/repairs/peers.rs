@@ -29,6 +29,7 @@ pub const REPAIR_REPLICA_ID: NodeId = NodeId(-100);
 pub(super) const FETCH_BYTES: i32 = 4 << 20;
 /// A repair starts with small responses, which a slow connection can deliver within the timeout.
 pub(super) const FIRST_FETCH_BYTES: i32 = 256 << 10;
+const READ_UNCOMMITTED: i8 = 0;
 const READ_COMMITTED: i8 = 1;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -50,7 +51,12 @@ fn next_fetch_bytes(received_bytes: usize, elapsed: Duration) -> i32 {
 }
 
 impl Peers<'_> {
-    async fn fetch(&self, replica: NodeId, offset: Offset) -> Option<PartitionData> {
+    async fn fetch(
+        &self,
+        replica: NodeId,
+        offset: Offset,
+        isolation_level: i8,
+    ) -> Option<PartitionData> {
         let (max_bytes, started) = (self.fetch_bytes.get(), Instant::now());
         let wanted = FetchPartition::default()
             .with_partition(self.partition.index.0)
@@ -63,12 +69,7 @@ impl Peers<'_> {
             .with_replica_state(
                 ReplicaState::default().with_replica_id(BrokerId(REPAIR_REPLICA_ID.0)),
             )
-            // For a compacted log, use `read_committed` to get the list of aborted transactions.
-            .with_isolation_level(if self.partition.with_log(|log| log.may_be_compacted()) {
-                READ_COMMITTED
-            } else {
-                0
-            })
+            .with_isolation_level(isolation_level)
             .with_max_bytes(max_bytes)
             .with_topics(vec![topic]);
         let response = tokio::select! {
@@ -81,6 +82,46 @@ impl Peers<'_> {
         self.fetch_bytes
             .set(next_fetch_bytes(received_bytes, started.elapsed()));
         Some(data)
+    }
+
+    fn read_as(&self, replica: NodeId, offset: Offset, isolation_level: i8) -> ReplicaAnswer {
+        if replica == REMOTE_TIER {
+            return remote_tier::read(self.replicas, self.partition, offset);
+        }
+        let is_up = self
+            .replicas
+            .cluster
+            .metadata()
+            .broker(replica)
+            .is_some_and(|broker| !broker.fenced);
+        let Some(data) = is_up
+            .then(|| {
+                self.runtime
+                    .block_on(self.fetch(replica, offset, isolation_level))
+            })
+            .flatten()
+        else {
+            return ReplicaAnswer::Unreachable;
+        };
+        match ErrorCode::from_code(data.error_code) {
+            Some(ErrorCode::None) => {}
+            Some(ErrorCode::OffsetOutOfRange) => return ReplicaAnswer::Absent,
+            Some(ErrorCode::CorruptMessage) => return ReplicaAnswer::Damaged { until: offset },
+            _ => return ReplicaAnswer::Unreachable,
+        }
+        let aborted = data.aborted_transactions.unwrap_or_default().into_iter();
+        let aborted = aborted.map(|txn| (ProducerId(txn.producer_id.0), Offset(txn.first_offset)));
+        let diverging = &data.diverging_epoch;
+        let damage = Some((LeaderEpoch(diverging.epoch), Offset(diverging.end_offset)))
+            .filter(|(_, end)| end.0 >= 0);
+        let records = data.records.unwrap_or_default();
+        answer_of(
+            offset,
+            Offset(data.log_start_offset),
+            damage,
+            records,
+            aborted.collect(),
+        )
     }
 }
 
@@ -105,40 +146,11 @@ impl ReplicaSource for Peers<'_> {
     }
 
     fn read(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
-        if replica == REMOTE_TIER {
-            return remote_tier::read(self.replicas, self.partition, offset);
-        }
-        let is_up = self
-            .replicas
-            .cluster
-            .metadata()
-            .broker(replica)
-            .is_some_and(|broker| !broker.fenced);
-        let Some(data) = is_up
-            .then(|| self.runtime.block_on(self.fetch(replica, offset)))
-            .flatten()
-        else {
-            return ReplicaAnswer::Unreachable;
-        };
-        match ErrorCode::from_code(data.error_code) {
-            Some(ErrorCode::None) => {}
-            Some(ErrorCode::OffsetOutOfRange) => return ReplicaAnswer::Absent,
-            Some(ErrorCode::CorruptMessage) => return ReplicaAnswer::Damaged { until: offset },
-            _ => return ReplicaAnswer::Unreachable,
-        }
-        let aborted = data.aborted_transactions.unwrap_or_default().into_iter();
-        let aborted = aborted.map(|txn| (ProducerId(txn.producer_id.0), Offset(txn.first_offset)));
-        let diverging = &data.diverging_epoch;
-        let damage = Some((LeaderEpoch(diverging.epoch), Offset(diverging.end_offset)))
-            .filter(|(_, end)| end.0 >= 0);
-        let records = data.records.unwrap_or_default();
-        answer_of(
-            offset,
-            Offset(data.log_start_offset),
-            damage,
-            records,
-            aborted.collect(),
-        )
+        self.read_as(replica, offset, READ_COMMITTED)
+    }
+
+    fn read_records(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
+        self.read_as(replica, offset, READ_UNCOMMITTED)
     }
 
     fn backup(&self) -> Option<&dyn ReplicaSource> {

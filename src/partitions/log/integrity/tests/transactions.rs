@@ -178,3 +178,29 @@ fn a_repair_holds_only_the_aborted_transactions_of_its_segment() {
         log.stored(first).unwrap().aborted
     );
 }
+
+#[test]
+fn replicas_with_damaged_transaction_indexes_repair_each_other() {
+    for is_compacted in [false, true] {
+        let (files, mut config) = (fixture(Stop::Clean), small_segments());
+        config.cleanup_policy.compact = is_compacted;
+        let open = |files: &Files| opened(&storage_with(files), config.clone(), Stop::Clean);
+        let (name, expected) = (&segments(&files)[0], observed(&mut open(&files)));
+        let [mut first, mut second] = [2, 30].map(|batch| {
+            let harm = Harm::Flip(batch_starts(&files[name])[batch] + 66, 0);
+            let storage = storage_with(&harm.apply(&files, name));
+            let log = opened(&storage, config.clone(), Stop::Clean);
+            let index = name.replace(".log", ".txnindex");
+            put(&*storage, &[(index, vec![0xff; 20])].into());
+            log.distrust_files();
+            log.scrub_now().unwrap();
+            assert_eq!(log.damage()[0].ranges.len(), 2);
+            assert!(log.collect_aborted(Offset::ZERO, Offset(1)).is_err());
+            log
+        });
+        assert_eq!(repair(&mut first, &Others(vec![Some(&second)]), None), None);
+        assert_eq!(repair(&mut second, &Others(vec![Some(&first)]), None), None);
+        assert_eq!(observed(&mut first), expected);
+        assert_eq!(observed(&mut second), expected);
+    }
+}

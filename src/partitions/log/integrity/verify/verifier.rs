@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::{Finding, INDEXES, Readable, SegmentFiles, SegmentState, file_checksum, now};
+use super::{
+    DamagedIndexes, Finding, INDEXES, Readable, SegmentFiles, SegmentState, file_checksum, now,
+};
 use crate::integrity::blocks::{Block, BlockState, FileChecksum, Point};
 use crate::integrity::damage::{DamagedRange, count_finding};
 use crate::integrity::scan::Depth;
@@ -258,7 +260,10 @@ impl SegmentVerifier {
             }
             None => false,
         };
-        let mut damaged = (!is_aborted_sound).then_some(".txnindex");
+        let mut damaged = DamagedIndexes {
+            lookup: None,
+            aborted: !is_aborted_sound,
+        };
         let mut found = [FileChecksum::default(); 2];
         for (at, (suffix, found)) in INDEXES
             .into_iter()
@@ -271,20 +276,21 @@ impl SegmentVerifier {
                 Some(checksum) if expected.is_none_or(|expected| expected == checksum) => {
                     *found = checksum
                 }
-                _ => damaged = damaged.or(Some(suffix)),
+                _ => damaged.lookup = damaged.lookup.or(Some(suffix)),
             }
         }
         self.update(|state| {
             state.on_modified(modified);
-            if let Some(suffix) = damaged {
+            if damaged.any() {
                 count_finding();
-                return state.findings.push(Finding::Index(suffix));
+                state.findings.push(Finding::Indexes(damaged));
             }
+            // Readers see the finding first, and may use the other files.
             state.trust_indexes();
-            if expected.is_none() && !self.is_active {
+            if expected.is_none() && !self.is_active && !damaged.any() {
                 (state.index_checksums, state.is_changed) = (Some(found), true);
             }
         })?;
-        Ok(damaged.is_none())
+        Ok(!damaged.any())
     }
 }

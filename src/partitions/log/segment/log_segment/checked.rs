@@ -74,9 +74,8 @@ impl LogSegment {
             }
             previous_end = Some(block.end);
         }
-        if let Some(suffix) = state.damaged_index {
-            ranges.push(self.index_damage(suffix));
-        }
+        let indexes = state.damaged_indexes.suffixes();
+        ranges.extend(indexes.map(|suffix| self.index_damage(suffix)));
         ranges
     }
 
@@ -109,7 +108,7 @@ impl LogSegment {
             aborted: self
                 .aborted
                 .checksum()
-                .filter(|_| state.damaged_index != Some(".txnindex")),
+                .filter(|_| !state.damaged_indexes.aborted),
         }
     }
 
@@ -284,7 +283,7 @@ impl LogSegment {
         let found = self
             .aborted
             .read_checksum(storage, &self.path(".txnindex"))?;
-        let is_incomplete = self.state().damaged_index == Some(".txnindex");
+        let is_incomplete = self.state().damaged_indexes.aborted;
         match found.is_some() && found == self.aborted.checksum() && !is_incomplete {
             true => self.aborted(storage).map(Some),
             false => Ok(None),
@@ -320,7 +319,7 @@ impl LogSegment {
     /// Makes `read_committed` readers get an error until a repair has rebuilt the transaction index.
     pub(crate) fn mark_aborted_incomplete(&mut self) {
         self.aborted.set_checksum(None);
-        self.state().damaged_index = Some(".txnindex");
+        self.state().damaged_indexes.aborted = true;
     }
 
     /// Removes the batches that end at or after `offset`, and returns the new log end. A damaged range at that offset is removed entirely. The

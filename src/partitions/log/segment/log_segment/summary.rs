@@ -23,7 +23,7 @@ impl LogSegment {
             indexes.offsets.has_damaged_page() || indexes.times.has_damaged_page()
         });
         !state.blocks.has_damage()
-            && state.damaged_index.is_none()
+            && !state.damaged_indexes.any()
             && !has_damaged_page
             && state.blocks.end().position == self.size
             && self.aborted.checksum().is_some()

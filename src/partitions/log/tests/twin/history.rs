@@ -218,12 +218,6 @@ impl History {
         let data = self.of(id).rfind(|batch| batch.commits.is_none());
         match data.filter(|data| data.header.producer_epoch == epoch) {
             None => (epoch, 0),
-            // A log that knows only the marker expects sequence 0, as Kafka's does.
-            Some(data)
-                if last.commits.is_some() && data.header.base_offset < self.remembered_from() =>
-            {
-                (ProducerEpoch(epoch.0 + 1), 0)
-            }
             Some(data) => (epoch, data.header.last_sequence() + 1),
         }
     }

@@ -1,0 +1,106 @@
+//! Damage in records that are durable only in the journal. No other replica has them.
+
+use std::io::IoSlice;
+
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+
+use super::kinds::Kind;
+use super::operations::Run;
+use crate::NeedsRecovery;
+use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
+use dohle_base::types::Offset;
+
+#[derive(Debug, Clone, Copy)]
+enum Harm {
+    FlippedByte,
+    /// As after a lost write.
+    Zeros,
+    Garbage,
+    ShortFile,
+}
+
+impl Run {
+    /// Returns false if no record depends on the journal.
+    pub fn damage_journaled(&mut self) -> bool {
+        for _ in 0..self.random.random_range(1..4) {
+            let kind = [Kind::Append, Kind::Commit, Kind::Abort].choose(&mut self.random);
+            self.perform(*kind.unwrap());
+            self.perform(Kind::Journal);
+        }
+        let crashes = self.random.random_ratio(1, 3);
+        if !self.harm_journaled(crashes) {
+            return false;
+        }
+        let end = self.history.end;
+        match crashes {
+            true => drop(self.perform(Kind::Crash)),
+            false => self.recover_while_running(),
+        }
+        let log = &self.node.log;
+        log.scrub_now().unwrap();
+        assert_eq!((log.damage(), log.log_end_offset()), (Vec::new(), end));
+        true
+    }
+
+    fn recover_while_running(&mut self) {
+        let log = &self.node.log;
+        let is_scrubbed = self.random.random();
+        if is_scrubbed {
+            log.distrust_files();
+            log.scrub_now().unwrap();
+        } else {
+            log.active().unwrap().evict_file();
+        }
+        let rolls = self.random.random_ratio(1, 3);
+        self.trace
+            .push(format!("  scrubbed: {is_scrubbed}, rolled: {rolls}"));
+        let log = &mut self.node.log;
+        if rolls {
+            log.roll().unwrap();
+        }
+        let error = match self.random.random() {
+            true => log.flush_now().unwrap_err(),
+            false => log.cut_to(self.history.end.plus(-1)).unwrap_err(),
+        };
+        assert!(NeedsRecovery::is_cause_of(&error), "{error}");
+        self.node.recover().unwrap();
+        self.catch_up();
+    }
+
+    fn harm_journaled(&mut self, crashes: bool) -> bool {
+        let log = &self.node.log;
+        let from = log.recovery_point().max(log.log_start_offset());
+        if from >= log.durable_offset() || from < log.active().unwrap().base_offset() {
+            return false;
+        }
+        log.write_tail().unwrap();
+        let offset = Offset(self.random.random_range(from.0..log.durable_offset().0));
+        let batch = log.read(offset, 0, self.history.end, true);
+        let batch = batch.unwrap().unwrap();
+        let path = log.active().unwrap().path(".log");
+        let file = self.node.disk.open(&path, OpenMode::Write).unwrap();
+        let mut bytes = vec![0; batch.len as usize];
+        read_exact_at(&*file, &mut bytes, batch.position).unwrap();
+        let harms = [
+            Harm::FlippedByte,
+            Harm::Zeros,
+            Harm::Garbage,
+            Harm::ShortFile,
+        ];
+        let harm = *harms.choose(&mut self.random).unwrap();
+        // No CRC covers the offset and the epoch. After a crash, their checksums in memory are lost too.
+        let first = [0, 16][usize::from(crashes)];
+        let at = self.random.random_range(first..bytes.len());
+        self.trace
+            .push(format!("  {harm:?} at offset {offset}, byte {at}"));
+        match harm {
+            Harm::FlippedByte => bytes[at] ^= 1 << self.random.random_range(0..8),
+            Harm::Zeros => bytes.fill(0),
+            Harm::Garbage => bytes.fill(0xa5),
+            Harm::ShortFile => return file.truncate(batch.position + at as u64).is_ok(),
+        }
+        file.write_at(&mut [IoSlice::new(&bytes)], batch.position)
+            .is_ok()
+    }
+}
