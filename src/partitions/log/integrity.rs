@@ -33,7 +33,7 @@ mod unlisted;
 pub(crate) mod verify;
 pub(crate) mod window;
 
-pub use damage::{DamagedRange, DamagedSegment, findings};
+pub use damage::{DamagedRange, findings};
 pub(crate) use manifest_file::ManifestUpdate;
 pub use repair::Rewritten;
 pub use repair_source::{ReplicaAnswer, ReplicaSource};

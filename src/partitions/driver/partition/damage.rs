@@ -16,8 +16,8 @@ use dohle_controller::PartitionState;
 use dohle_explain::damage::OBJECT_STORE;
 use dohle_host::{monotonic_clock, wall_clock};
 use dohle_log::cleaner::CleanError;
-use dohle_log::integrity::{DamagedRange, DamagedSegment, ReplicaSource, Rewritten, Skip, Skipped};
-use dohle_log::{LogManager, ReadError};
+use dohle_log::integrity::{DamagedRange, ReplicaSource, Rewritten, Skip, Skipped};
+use dohle_log::{LogManager, PartitionLog, ReadError};
 use dohle_partition_logic::repair::{FollowerAlert, Repair, RepairActions, RepairStatus};
 
 /// The most ranges that are logged when damage is found.
@@ -339,6 +339,14 @@ impl Partition {
                 .transpose()?
         };
         self.flush();
+        let is_damaged = |log: &mut PartitionLog| {
+            (log.damage().iter()).any(|segment| segment.base_offset == base_offset)
+        };
+        if prepared.is_some() && !self.with_log(is_damaged) {
+            // The flush has restored the records from the journal.
+            self.on_repaired(base_offset, &[], true);
+            return Ok(());
+        }
         let plan = {
             let mut state = self.state.lock();
             let high_watermark = state.high_watermark;
@@ -427,20 +435,6 @@ impl Partition {
                 .repairs
                 .iter()
                 .for_each(|repairs| repairs.on_segment_repaired());
-        }
-    }
-
-    /// Reports the segments that a recovery has repaired. `before` is the damage that was known before it.
-    pub(super) fn count_repaired(&self, state: &FlushGuard<'_>, before: &[DamagedSegment]) {
-        let remaining = state.log().damage();
-        for DamagedSegment { base_offset, .. } in before {
-            if remaining
-                .iter()
-                .all(|other| other.base_offset != *base_offset)
-            {
-                dohle_base::info!(partition = %self, segment = base_offset.0, "damaged segment repaired");
-                (state.health.repairs.iter()).for_each(|repairs| repairs.on_segment_repaired());
-            }
         }
     }
 

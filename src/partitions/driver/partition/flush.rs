@@ -185,6 +185,7 @@ impl Partition {
             if journal.map(Arc::as_ptr) == state.place.flusher.journal().map(Arc::as_ptr)
                 && let Some(part) = state.begin_journal(max_bytes)?
             {
+                journal.inspect(|journal| state.use_journal(journal));
                 state.flush.on_journaled(part.len);
                 return Ok(Some(FlushStep::Journal(part)));
             }

@@ -26,7 +26,6 @@ impl Partition {
         let (end, intact_below) = (state.log.log_end_offset(), state.log().intact_below());
         let acknowledged = intact_below.min(state.log.durable_offset().max(state.high_watermark));
         let (dir, may_refetch) = (Arc::clone(&state.place.dir), state.role.follows());
-        let damaged = state.log().damage();
         let recovered = state.detached(|log| {
             if may_refetch {
                 log.recreate_lost_directory()?;
@@ -38,7 +37,6 @@ impl Partition {
         match recovered {
             Ok(cut) => {
                 dohle_base::info!(partition = %self, log_end = %state.log.log_end_offset(), "recovered the log from its files");
-                self.count_repaired(&state, &damaged);
                 self.on_truncated(&mut state, cut);
                 state.wake_readers();
                 self.advance_high_watermark(&mut state);

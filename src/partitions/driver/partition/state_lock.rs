@@ -36,7 +36,7 @@ use dohle_base::disk::short_lock::ShortLock;
 use dohle_base::types::Offset;
 use dohle_host::supervisor::{Cause, PanicWatch};
 use dohle_host::{long_work, wakeups};
-use dohle_log::{FlushPoint, FlushWork, JournalPart, LockedLog, PartitionLog, Reads};
+use dohle_log::{FlushPoint, FlushWork, Journal, JournalPart, LockedLog, PartitionLog, Reads};
 use dohle_partition_logic::flush_state::FlushState;
 
 /// Most logs are attached again sooner. A fetch that skipped them would cost its client another request.
@@ -207,6 +207,7 @@ macro_rules! allowed_during_write {
 }
 
 allowed_during_write! {
+    fn use_journal(journal: &Arc<Journal>);
     fn begin_journal(max_bytes: u32) -> io::Result<Option<JournalPart>>;
     fn finish_journal(point: FlushPoint);
     fn begin_flush_of_written(limit: Offset, reads: Reads) -> io::Result<Option<FlushWork>>;

@@ -181,26 +181,23 @@ impl JournalContents {
     }
 
     /// Only those entries of a running log that the journal still needs, because they end above its recovery point. The others may be overwritten at any time.
-    pub(crate) fn unreleased(mut self, key: JournalKey, recovery_point: Offset) -> Self {
+    pub(crate) fn unreleased(mut self, log: &PartitionLog) -> Self {
+        let key = (log.topic_id(), log.topic_partition().partition);
         self.logs.retain(|other, _| *other == key);
         if let Some(entries) = self.logs.get_mut(&key) {
             let first = entries
                 .iter()
-                .rposition(|entry| entry.from <= recovery_point);
+                .rposition(|entry| entry.from <= log.recovery_point());
             entries.drain(..first.unwrap_or(0));
         }
         self
     }
 
-    /// Writes a log's batches that precede `end` to their positions in its segment. Stops at a gap, because only the position of `end` is known.
-    pub(crate) fn write_into(
-        &self,
-        key: JournalKey,
-        segment: &dyn File,
-        end: FlushPoint,
-    ) -> io::Result<()> {
+    /// Writes the batches that precede `end` to their positions in the segment. Only for a result of `unreleased`. Stops at a gap, because only the position of
+    /// `end` is known.
+    pub(crate) fn write_into(&self, segment: &dyn File, end: FlushPoint) -> io::Result<()> {
         let (mut next, mut position) = (end.offset, u64::from(end.position));
-        for entry in self.logs.get(&key).into_iter().flatten().rev() {
+        for entry in self.logs.values().flat_map(|entries| entries.iter().rev()) {
             let bytes = entry.read()?;
             // Entries overlap if a flush was abandoned after its write.
             let batches = Batches::new(&bytes).map_while(Result::ok);

@@ -1,57 +1,55 @@
 //! Keeps the journal from dropping records whose copy in the segment is lost or damaged.
 //!
 //! Linux keeps a write error with the file's inode, and may evict the inode once the file is closed. The next sync then succeeds. The failed pages are
-//! evicted with the inode, so a read reveals the loss while the journal still has the records. A lost write looks like any other damage. In both cases, the log is
-//! closed, and its recovery takes the records from the journal. If the disk is failing, that recovery's sync takes the directory offline.
+//! evicted with the inode, so a read reveals the loss while the journal still has the records. A lost write looks like any other damage. In both cases, the
+//! journal's bytes are written to the segment again. If the disk is failing, the sync that follows takes the directory offline.
+//!
+//! Only a block's checksum shows that the block is restored. Any remaining damage is left to the ordinary repair.
 
 use std::io;
+use std::sync::{Arc, Weak};
 
 use super::damage::DamagedRange;
-use crate::partition::failure::NeedsRecovery;
+use super::scan::Depth;
+use crate::directory::journal::Journal;
 use crate::partition::partition_log::PartitionLog;
 use crate::segment::log_segment::LogSegment;
+use dohle_base::disk::storage::OpenMode;
 
 impl PartitionLog {
-    /// Call before a sync after which the journal may drop this log's entries. If a segment lacks any of their records, closes the log and fails with
-    /// `NeedsRecovery`. Unless `may_block`, fails with `WouldBlock` instead of reading a segment or closing the log.
-    pub(crate) fn read_back_journaled(&mut self, may_block: bool) -> io::Result<()> {
-        let Some(damage) = self.journaled_damage(may_block)? else {
-            return Ok(());
-        };
-        if !may_block {
-            return Err(io::ErrorKind::WouldBlock.into());
+    /// Call after `begin_journal`, with the journal that gets the batches.
+    pub fn use_journal(&mut self, journal: &Arc<Journal>) {
+        if self.journal.as_ptr() != Arc::as_ptr(journal) {
+            self.journal = Arc::downgrade(journal);
         }
-        dohle_base::error!(partition = %self.topic_partition, %damage, "recent records are damaged in their segment; recovering them from the journal. Check the disk");
-        self.require_recovery();
-        Err(NeedsRecovery::error())
     }
 
-    fn journaled_damage(&self, may_block: bool) -> io::Result<Option<DamagedRange>> {
+    /// Call before a sync after which the journal may drop this log's entries. Unless `may_block`, fails with `WouldBlock` instead of using the disk.
+    pub(crate) fn read_back_journaled(&self, may_block: bool) -> io::Result<()> {
+        let blocking = || match may_block {
+            true => Ok(()),
+            false => Err(io::Error::from(io::ErrorKind::WouldBlock)),
+        };
         for (at, segment) in self.segments.iter().enumerate().rev() {
             if self.end_of(at) <= self.flushed {
                 break;
             }
-            let is_damaged = !segment.damaged_ranges().is_empty();
-            let is_deleted = {
-                let mut state = segment.state();
-                state.was_deleted &= is_damaged;
-                state.was_deleted
-            };
-            let is_journaled =
-                self.flushed.max(segment.base_offset()) < self.durable && !is_deleted;
+            let is_journaled = self.flushed.max(segment.base_offset()) < self.durable;
             segment.check_if_evicted(|| match is_journaled {
-                true if may_block => self.read_back(segment),
-                true => Err(io::ErrorKind::WouldBlock.into()),
+                true => blocking().and_then(|()| self.read_back(segment)),
                 false => Ok(()),
             })?;
-            let is_in_journal = |range: &DamagedRange| {
-                is_journaled && range.first.max(self.flushed) < range.end.min(self.durable)
-            };
-            if let Some(range) = segment.damaged_ranges().into_iter().find(is_in_journal) {
-                return Ok(Some(range));
+            if let Some(damage) = self.journaled_damage(segment) {
+                blocking()?;
+                self.restore_from_journal(segment, &damage)?;
             }
         }
-        Ok(None)
+        Ok(())
+    }
+
+    fn journaled_damage(&self, segment: &LogSegment) -> Option<DamagedRange> {
+        let mut ranges = segment.damaged_ranges().into_iter();
+        ranges.find(|range| range.first.max(self.flushed) < range.end.min(self.durable))
     }
 
     /// Verifies the blocks that reach beyond the recovery point.
@@ -63,6 +61,41 @@ impl PartitionLog {
         let mut next = Some(first.position);
         while let Some(position) = next {
             next = verifier.scrub(position)?;
+        }
+        Ok(())
+    }
+
+    fn restore_from_journal(&self, segment: &LogSegment, damage: &DamagedRange) -> io::Result<()> {
+        // A truncation clears the mark. It syncs the segment and voids the journal's entries.
+        let mark = self
+            .durable_mark
+            .filter(|mark| mark.segment == segment.base_offset());
+        let Some((mark, journal)) = mark.zip(Weak::upgrade(&self.journal)) else {
+            return Ok(());
+        };
+        self.write_tail()?;
+        let file = match self.storage.open(&segment.path(".log"), OpenMode::Write) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            file => file?,
+        };
+        journal
+            .contents()?
+            .unreleased(self)
+            .write_into(&*file, mark)?;
+        // Invalidates the verifications in progress, which may have read the old bytes.
+        segment.state().on_files_changed();
+        let verifier = segment.verifier(&self.storage, &self.epochs);
+        let blocks = segment.state().blocks.clone();
+        for (start, block) in blocks.iter_from(blocks.index_of(self.flushed)) {
+            if block.is_damaged() && block.checksum().is_some() {
+                let files = verifier.files();
+                let (verdict, _) =
+                    files.check(Some(&*file), start, block, start.offset, Depth::Full)?;
+                segment.state().apply(verdict);
+            }
+        }
+        if self.journaled_damage(segment).is_none() {
+            dohle_base::error!(partition = %self.topic_partition, %damage, "restored damaged records from the journal; check the disk");
         }
         Ok(())
     }

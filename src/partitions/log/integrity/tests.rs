@@ -1009,3 +1009,32 @@ fn a_manifest_survives_its_encoding_and_no_changed_byte() {
         );
     }
 }
+
+#[test]
+fn recovery_without_the_epoch_checkpoint_accepts_a_higher_epoch_but_no_lower_one() {
+    let storage = storage_with(&Files::new());
+    let mut log = opened(&storage, config(), Stop::CrashBeforeCheckpoint);
+    for epoch in [5, 5, 6] {
+        let (epoch, now) = (LeaderEpoch(epoch), TimestampMs(1));
+        log.append_as_leader(&batch(1, 1, 100), epoch, AppendOrigin::Client, now)
+            .unwrap();
+        flush(&mut log);
+        if log.log_end_offset() == Offset(2) {
+            log.prepare_manifest(Offset(2), true).run().unwrap();
+        }
+    }
+    let files = Harm::Remove.apply(&files_of(&*storage), "leader-epoch-checkpoint");
+    let recovered = |files: &Files| {
+        let found = open_log(config(), false, 3);
+        open(storage_with(files), Path::new(DIR), found, &|_| {}).unwrap()
+    };
+    let log = recovered(&files);
+    assert_eq!(
+        (log.damage(), log.epoch_of(Offset(2))),
+        (Vec::new(), Some(LeaderEpoch(6)))
+    );
+
+    let name = &segments(&files)[0];
+    let lower = Harm::Flip(batch_starts(&files[name])[2] + 15, 2);
+    assert_eq!(recovered(&lower.apply(&files, name)).damage().len(), 1);
+}

@@ -86,6 +86,7 @@ impl PartitionLog {
             closed_at: _,
             // These belong to the log directory, so only a recovery keeps them.
             is_journaled: _,
+            journal: _,
             incarnation: _,
             tracking: _,
         } = old;

@@ -10,10 +10,8 @@ use std::sync::Arc;
 use super::partition_log::PartitionLog;
 use super::schedule::LogTask;
 use crate::directory::checkpoint::{PARTITION_METADATA, read_intact_metadata};
-use crate::directory::journal::JournalKey;
 use crate::directory::journal_replay::JournalContents;
 use crate::directory::replica_store::unless_full;
-use crate::segment::log_segment::LogSegment;
 use crate::startup::recovery::{self, OpenLog};
 use dohle_base::disk::META_PROPERTIES;
 use dohle_base::disk::storage::{DirEntry, File, Lock, OpenMode, Space, Storage, write_atomically};
@@ -25,7 +23,7 @@ use dohle_base::types::Offset;
 pub struct NeedsRecovery;
 
 impl NeedsRecovery {
-    pub(crate) fn error() -> io::Error {
+    pub(super) fn error() -> io::Error {
         io::Error::new(io::ErrorKind::ResourceBusy, Self)
     }
 
@@ -75,11 +73,9 @@ impl PartitionLog {
             storage: self.closed.take().map_or(own, |closed| closed.storage),
             intact_below,
         }));
-        for segment in &self.segments {
-            segment.close_all_files();
-            // A verification in progress would report to a segment that the recovery replaces.
-            segment.state().on_files_changed();
-        }
+        self.segments
+            .iter()
+            .for_each(|segment| segment.close_all_files());
         // Checkpoints continue, and must not describe records that may be gone.
         for offset in [&mut self.log_start, &mut self.flushed, &mut self.durable] {
             *offset = intact_below.min(*offset);
@@ -143,14 +139,10 @@ impl PartitionLog {
             active.close_all_files();
             written?;
         }
-        self.restore_journaled(&*storage, journal)?;
         let mut log = self.open_files(&storage)?;
-        // Recovery does not verify all records, so it may have missed known damage.
-        for range in self.segments.iter().flat_map(LogSegment::damaged_ranges) {
-            let _ = log.read(range.first.max(log.log_start), 0, log.log_end, true);
-        }
+        // The files have every record, unless the disk has lost a write.
         if self.flushed < self.durable && (log.log_end < self.durable || !log.damage().is_empty()) {
-            self.unreleased(journal()?).append_to(&mut log)?;
+            journal()?.unreleased(self).append_to(&mut log)?;
         }
         // On a full disk, the log must open, so that retention can free space.
         unless_full(
@@ -164,38 +156,6 @@ impl PartitionLog {
         self.on_changed();
         self.reschedule(LogTask::Recovery);
         Ok(())
-    }
-
-    fn unreleased(&self, journal: JournalContents) -> JournalContents {
-        journal.unreleased(self.journal_key(), self.flushed)
-    }
-
-    fn journal_key(&self) -> JournalKey {
-        (self.topic_id(), self.topic_partition.partition)
-    }
-
-    /// Overwrites damaged records with the journal's bytes. Recovery could not tell all damage from an unfinished write, or from another epoch.
-    fn restore_journaled(
-        &self,
-        storage: &dyn Storage,
-        journal: &dyn Fn() -> io::Result<JournalContents>,
-    ) -> io::Result<()> {
-        let mark = self.durable_mark.filter(|mark| mark.offset == self.durable);
-        let Some(mark) = mark.filter(|_| self.flushed < self.durable) else {
-            return Ok(());
-        };
-        let mut segments = self.segments.iter();
-        let Some(segment) = segments.rfind(|segment| {
-            segment.base_offset() == mark.segment && segment.state().blocks.has_damage()
-        }) else {
-            return Ok(());
-        };
-        let file = match storage.open(&segment.path(".log"), OpenMode::Write) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            file => file?,
-        };
-        let journal = self.unreleased(journal()?);
-        journal.write_into(self.journal_key(), &*file, mark)
     }
 
     fn open_files(&self, storage: &Arc<dyn Storage>) -> io::Result<Self> {

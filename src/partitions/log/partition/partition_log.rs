@@ -10,7 +10,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use super::appender::Appender;
 use super::epoch_file::{EpochFile, EpochWrite, NewEpochs};
@@ -21,6 +21,7 @@ use super::log_config::LogConfig;
 use super::schedule::{LogTask, Tracking};
 use crate::cleaner::Cleaning;
 use crate::directory::checkpoint::PartitionMetadata;
+use crate::directory::journal::Journal;
 use crate::directory::replica_store::LogIncarnation;
 use crate::integrity::manifest_file::ManifestFile;
 use crate::producers::expiry_marker::ExpiryMarker;
@@ -157,6 +158,8 @@ pub struct PartitionLog {
     pub(crate) flushes: FlushesInFlight,
     /// The journal may have entries for this log.
     pub(crate) is_journaled: bool,
+    /// The journal with the records between `flushed` and `durable`.
+    pub(crate) journal: Weak<Journal>,
     /// Determines which checkpoints apply to this log.
     pub(crate) incarnation: LogIncarnation,
     pub(crate) cleaning: Cleaning,
@@ -208,6 +211,7 @@ impl PartitionLog {
             has_synced_early: false,
             flushes: FlushesInFlight::default(),
             is_journaled: false,
+            journal: Weak::new(),
             incarnation: LogIncarnation::default(),
             cleaning: Cleaning::default(),
             verifications: Verifications::default(),
@@ -346,7 +350,6 @@ impl PartitionLog {
         for segment in &self.segments {
             let mut state = segment.state();
             state.blocks.mark_missing_beyond(0);
-            state.was_deleted = true;
             state.on_files_changed();
         }
         (self.snapshot_offset, self.stored_epochs) = (None, None);

@@ -190,8 +190,10 @@ struct OpeningLog<'a> {
     open: &'a OpenLog,
     contents: FolderContents<'a>,
     epochs: LeaderEpochCache,
-    /// The checkpoint's epochs, if they do not reach down to the manifest's end: the log start had passed it, or the checkpoint is lost.
+    /// The checkpoint's epochs, if the log start had passed the manifest's end. The epochs between the two offsets are then unknown.
     epochs_after_gap: Option<LeaderEpochCache>,
+    /// Below this offset, `epochs` lists every epoch.
+    epochs_known_below: Offset,
     are_epochs_changed: bool,
 }
 
@@ -204,9 +206,13 @@ impl<'a> OpeningLog<'a> {
     ) -> Self {
         let in_file = std::mem::take(&mut contents.checkpointed_epochs);
         let (mut epochs, mut epochs_after_gap) = (in_file.clone(), None);
+        let mut epochs_known_below = open.recovery_point;
         // The epoch checkpoint has no checksum, so the manifest takes precedence for the offsets that it covers.
         if let Some(manifest) = &contents.manifest {
-            if (epochs.first()).is_none_or(|(_, start)| *start > manifest.end()) {
+            if epochs.is_empty() {
+                epochs_known_below = manifest.end();
+            }
+            if (epochs.first()).is_some_and(|(_, start)| *start > manifest.end()) {
                 epochs_after_gap = Some(LeaderEpochCache::new(epochs.clone()));
             }
             epochs.retain(|(_, start)| *start >= manifest.end());
@@ -231,6 +237,7 @@ impl<'a> OpeningLog<'a> {
             are_epochs_changed: trimmed(epochs.clone()) != trimmed(in_file),
             epochs: LeaderEpochCache::new(epochs),
             epochs_after_gap,
+            epochs_known_below,
             contents,
         }
     }
@@ -287,6 +294,7 @@ impl<'a> OpeningLog<'a> {
             open: self.open,
             recorded_epochs: &self.epochs,
             unlisted_epochs: self.epochs_after_gap.as_ref().unwrap_or(&self.epochs),
+            epochs_known_below: self.epochs_known_below,
             epochs: self.epochs.clone(),
             producers: Replayed::default(),
             expiry: self.contents.expiry,

@@ -41,6 +41,8 @@ pub(crate) struct Recovery<'a> {
     pub(crate) recorded_epochs: &'a LeaderEpochCache,
     /// Those with which the batches after the manifest's end must agree.
     pub(crate) unlisted_epochs: &'a LeaderEpochCache,
+    /// Below this offset, `unlisted_epochs` has every epoch.
+    pub(crate) epochs_known_below: Offset,
     pub(crate) epochs: LeaderEpochCache,
     /// The producer state as of the batch being read.
     pub(crate) producers: Replayed,
@@ -243,7 +245,7 @@ impl Recovery<'_> {
                 end,
                 previous_epoch: self.last_epoch,
                 epochs: self.unlisted_epochs,
-                epochs_known_below: recovery_point,
+                epochs_known_below: self.epochs_known_below,
                 is_dense_tail: self.is_dense
                     && next_base.is_none()
                     && start.offset >= self.open.log_start,

@@ -50,7 +50,6 @@ fn start(storage: Arc<dyn Storage>) -> (LogManager, Vec<PartitionLog>) {
 struct World {
     disk: CrashStorage,
     faults: FaultStorage,
-    logs: LogManager,
     manual: ManualFlusher,
     partitions: Vec<Arc<Partition>>,
 }
@@ -94,7 +93,6 @@ impl World {
             manual: ManualFlusher::new(flusher).unwrap(),
             disk,
             faults,
-            logs,
         }
     }
 

@@ -22,9 +22,6 @@ use dohle_log::integrity::{DamagedRange, SegmentVerifier};
 const CHECK_OPTIONS_EVERY_MS: u64 = 1000;
 /// A segment that is replaced this many times while it is being scrubbed is left for the next pass.
 const ATTEMPTS_PER_SEGMENT: usize = 3;
-/// How often, and at which interval, a scrub checks whether its log has been recovered, before it fails.
-const RECOVERY_CHECKS: usize = 100;
-const RECOVERY_CHECK_EVERY: Duration = Duration::from_millis(50);
 const INDEX_FILES: u64 = 2;
 /// Many small files cost CPU time rather than bandwidth. Each counts once more against the rate per this many partitions, up to the maximum.
 const PARTITIONS_PER_FILE_WEIGHT: u64 = 2000;
@@ -101,16 +98,6 @@ impl PartitionScrub<'_> {
     }
 
     fn verifier_from(&self, offset: Offset) -> Option<SegmentVerifier> {
-        // A repair from the journal closes the log for a moment.
-        for _ in 0..RECOVERY_CHECKS {
-            let is_closed = self.partition.with_log(|log| log.needs_recovery());
-            if !is_closed
-                || !self.partition.is_online()
-                || !self.scrubber.sleep(RECOVERY_CHECK_EVERY)
-            {
-                break;
-            }
-        }
         self.partition
             .is_online()
             .then(|| self.partition.with_log(|log| log.verifier_from(offset)))?

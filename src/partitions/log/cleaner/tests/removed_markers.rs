@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::cleaner::clean::tests::cleaner;
 use crate::integrity::verify::now;
 use crate::test_log::{DIR, all_batches, append, clean, config, flush, log, open_log};
-use crate::test_txn::txn_batch;
+use crate::test_txn::{txn_batch, txn_marker};
 use crate::{OpenLog, PartitionLog, open};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::Storage;
@@ -89,4 +89,29 @@ fn remove_marker_and_replay(marker_epoch: ProducerEpoch, expires: bool) {
     log.forget_producers(Offset(2), Offset(2)).unwrap();
     log.restore_producers(false).unwrap();
     check(&mut log);
+}
+
+#[test]
+fn a_truncation_reopens_a_transaction_that_the_cleaner_has_passed() {
+    // The marker is at offset 3.
+    for (checkpoint, end) in [(4, 3), (4, 1), (1, 2)] {
+        let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+        let mut log = log(&storage, config());
+        let mark = |log: &mut PartitionLog, committed| {
+            let (marker, now) = (txn_marker(7, committed, 1), TimestampMs(1));
+            log.append_as_leader(&marker, LeaderEpoch(0), AppendOrigin::Coordinator, now)
+                .unwrap();
+            log.on_high_watermark_updated(log.log_end_offset());
+        };
+        append(&mut log, &txn_batch(7, 0, 1));
+        put(&mut log, b"first", 1);
+        put(&mut log, b"second", 1);
+        mark(&mut log, true);
+        log.set_cleaner_checkpoint(Some(Offset(checkpoint)));
+        log.truncate_to(Offset(end)).unwrap();
+        assert_eq!(log.first_unstable_offset(), Some(Offset::ZERO));
+        mark(&mut log, false);
+        let aborted = log.collect_aborted(Offset::ZERO, log.log_end_offset());
+        assert_eq!(aborted.unwrap().len(), 1);
+    }
 }

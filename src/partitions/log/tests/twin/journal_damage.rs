@@ -7,7 +7,6 @@ use rand::seq::IndexedRandom;
 
 use super::kinds::Kind;
 use super::operations::Run;
-use crate::NeedsRecovery;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
 use dohle_base::types::Offset;
 
@@ -33,17 +32,19 @@ impl Run {
             return false;
         }
         let end = self.history.end;
-        match crashes {
-            true => drop(self.perform(Kind::Crash)),
-            false => self.recover_while_running(),
+        if crashes {
+            self.perform(Kind::Crash);
+            assert_eq!(self.history.end, end);
+        } else {
+            self.restore_while_running();
         }
         let log = &self.node.log;
         log.scrub_now().unwrap();
-        assert_eq!((log.damage(), log.log_end_offset()), (Vec::new(), end));
+        assert_eq!(log.damage(), []);
         true
     }
 
-    fn recover_while_running(&mut self) {
+    fn restore_while_running(&mut self) {
         let log = &self.node.log;
         let is_scrubbed = self.random.random();
         if is_scrubbed {
@@ -55,23 +56,20 @@ impl Run {
         let rolls = self.random.random_ratio(1, 3);
         self.trace
             .push(format!("  scrubbed: {is_scrubbed}, rolled: {rolls}"));
-        let log = &mut self.node.log;
         if rolls {
-            log.roll().unwrap();
+            self.node.log.roll().unwrap();
         }
-        let error = match self.random.random() {
-            true => log.flush_now().unwrap_err(),
-            false => log.cut_to(self.history.end.plus(-1)).unwrap_err(),
-        };
-        assert!(NeedsRecovery::is_cause_of(&error), "{error}");
-        self.node.recover().unwrap();
-        self.catch_up();
+        let truncates = self.random.random() && self.perform(Kind::Truncate);
+        if !truncates {
+            self.node.log.flush_now().unwrap();
+        }
     }
 
     fn harm_journaled(&mut self, crashes: bool) -> bool {
         let log = &self.node.log;
         let from = log.recovery_point().max(log.log_start_offset());
-        if from >= log.durable_offset() || from < log.active().unwrap().base_offset() {
+        // A truncation has voided the journal's entries, or a roll has ended them.
+        if from >= log.durable_offset() || log.needs_first_flush() {
             return false;
         }
         log.write_tail().unwrap();

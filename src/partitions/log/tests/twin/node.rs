@@ -144,6 +144,7 @@ impl Node {
         let Some(part) = part.transpose().unwrap().flatten() else {
             return false;
         };
+        self.log.use_journal(journal);
         journal.write(&[&part]).unwrap();
         self.log.finish_journal(part.up_to);
         true

@@ -47,7 +47,7 @@ fn a_write_error_that_syncfs_has_reported_still_fails_the_release() {
 }
 
 #[test]
-fn a_write_that_is_lost_with_a_closed_file_is_recovered_from_the_journal() {
+fn a_write_that_is_lost_with_a_closed_file_is_restored_from_the_journal() {
     for fails in [false, true] {
         let mut world = World::new(2, 5000, &[]);
         world.journal_and_write_tails();
@@ -58,14 +58,11 @@ fn a_write_that_is_lost_with_a_closed_file_is_recovered_from_the_journal() {
             world.disk.evict_failed_files();
         }
         world.fill_journal();
-        let partition = &world.partitions[1];
-        assert!(partition.is_online());
-        assert_eq!(partition.with_log(|log| log.needs_recovery()), fails);
-        world.assert_nothing_is_lost();
-
-        partition.recover_log(&world.logs);
-        let batches = partition.with_log(|log| test_log::all_batches(log, 0).len());
-        assert!(batches as i64 >= world.high_watermarks()[1]);
+        assert!(world.partitions[1].is_online());
+        assert!(
+            world.recovery_points()[1] > 2,
+            "the journal was not released"
+        );
         world.assert_nothing_is_lost();
     }
 }
