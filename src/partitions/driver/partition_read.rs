@@ -56,7 +56,7 @@ pub struct ReadOutcome {
     pub slice: Option<FetchedSlice>,
     /// More data is readable after the slice, which ended at a segment boundary or at the size limit.
     pub more_readable: bool,
-    /// For `read_committed`: the aborted transactions in the slice.
+    /// For `read_committed`, and for the repair of a compacted log: the aborted transactions in the slice. A repair gets `None` only if their index is damaged.
     pub aborted: Option<Vec<AbortedTxn>>,
     /// Set if the reader's log has diverged: the last common epoch, and its end offset on the leader.
     pub diverging: Option<(LeaderEpoch, Offset)>,

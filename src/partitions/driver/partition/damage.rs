@@ -338,11 +338,12 @@ impl Partition {
                 .then(|| state.detached(|log| log.prepare_repair(base_offset)))
                 .transpose()?
         };
-        self.flush();
         let is_damaged = |log: &mut PartitionLog| {
             (log.damage().iter()).any(|segment| segment.base_offset == base_offset)
         };
-        if prepared.is_some() && !self.with_log(is_damaged) {
+        let was_damaged = prepared.is_some() && self.with_log(is_damaged);
+        self.flush();
+        if was_damaged && !self.with_log(is_damaged) {
             // The flush has restored the records from the journal.
             self.on_repaired(base_offset, &[], true);
             return Ok(());

@@ -11,6 +11,7 @@ use super::{
 use crate::fetch_waiter::FetchWaiter;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset};
+use dohle_log::integrity::DamagedRange;
 use dohle_log::{FetchedSlice, NotCached, PartitionLog, ReadError, Reads};
 use dohle_partition_logic::quota::Throttled;
 use dohle_partition_logic::serving::Access;
@@ -366,13 +367,18 @@ fn read_into(
     outcome.slice = log.read_as(reads, offset, max_bytes, bound, request.min_one_batch)?;
     let next = outcome.slice.as_ref().map(|slice| slice.next_offset);
     outcome.more_readable = next.is_some_and(|next| next.is_none_or(|next| next < bound));
-    if request.isolation == Isolation::ReadCommitted
-        || request.is_repair() && log.may_be_compacted()
-    {
-        outcome.aborted = Some(match next {
-            Some(next) => log.collect_aborted_as(reads, offset, next.unwrap_or(bound))?,
-            None => Vec::new(),
-        });
+    let aborted = || match next {
+        Some(next) => log.collect_aborted_as(reads, offset, next.unwrap_or(bound)),
+        None => Ok(Vec::new()),
+    };
+    if request.isolation == Isolation::ReadCommitted {
+        outcome.aborted = Some(aborted()?);
+    } else if request.is_repair() {
+        outcome.aborted = match log.may_be_compacted().then(aborted).transpose() {
+            // The other replica may not need the list. If its index is damaged too, the two would otherwise wait for each other.
+            Err(ReadError::Io(error)) if DamagedRange::of(&error).is_some() => None,
+            aborted => Some(aborted?.unwrap_or_default()),
+        };
     }
     Ok(())
 }

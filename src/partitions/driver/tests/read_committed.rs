@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::fetch::{self, FetchParams, FetchResult, FetchTarget};
-use crate::partition::{Isolation, Partition, ReadOutcome};
+use crate::partition::{Isolation, Partition, ReadOutcome, ReadRequest};
 use crate::storage::cold_reads::ColdReads;
 use crate::storage::flusher::Flusher;
 use crate::storage::log_dirs::Place;
@@ -367,4 +367,37 @@ fn an_overtaken_batch_gets_a_later_log_append_time() {
     };
     assert_eq!([stamp(2000), stamp(2000)], [2000, 2000]);
     assert!(stamp(1999) >= 2000);
+}
+
+#[test]
+fn a_repair_gets_records_despite_a_damaged_transaction_index() {
+    let partition = partition(&[("cleanup.policy", "compact")]);
+    partition.with_log(|log| {
+        let (epoch, now) = (LeaderEpoch(0), TimestampMs(1));
+        for (offset, mut batch) in [txn_batch(7, 0, 1), txn_marker(7, false, 1)]
+            .into_iter()
+            .enumerate()
+        {
+            batch[7] = offset as u8;
+            batch[12..16].fill(0);
+            log.append_as_follower(&batch, epoch, now).unwrap();
+        }
+        log.roll().unwrap();
+    });
+    let read = || {
+        let request = ReadRequest {
+            any_replica: true,
+            ..ReadRequest::new(Offset::ZERO, 1000, Isolation::LogEnd)
+        };
+        let outcome = partition.read(request).unwrap();
+        assert!(outcome.slice.is_some());
+        outcome.aborted.map(|aborted| aborted.len())
+    };
+    assert_eq!(read(), Some(1));
+    partition.with_log(|log| {
+        let index = log.directory().join("00000000000000000000.txnindex");
+        log.storage().remove_file(&index).unwrap();
+        log.scrub_now().unwrap();
+    });
+    assert_eq!(read(), None);
 }

@@ -19,7 +19,7 @@ use dohle_base::cold::ColdSort;
 use dohle_base::disk::is_process_limit;
 use dohle_base::disk::storage::{File, OpenMode, Storage, read_exact_at};
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
-use dohle_protocol::record_batch::{BatchHeader, Batches, HEADER_BYTES};
+use dohle_protocol::record_batch::{BatchHeader, Batches, HEADER_BYTES, verify_crc};
 
 /// The location of a log's batches in the journal.
 #[derive(Debug, Clone)]
@@ -199,9 +199,10 @@ impl JournalContents {
         let (mut next, mut position) = (end.offset, u64::from(end.position));
         for entry in self.logs.values().flat_map(|entries| entries.iter().rev()) {
             let bytes = entry.read()?;
-            // Entries overlap if a flush was abandoned after its write.
+            // Entries overlap if a flush was abandoned after its write. The journal may also have copied a damaged length.
             let batches = Batches::new(&bytes).map_while(Result::ok);
-            let earlier = batches.take_while(|(header, _)| header.next_offset() <= next);
+            let earlier = batches
+                .take_while(|(header, batch)| header.next_offset() <= next && verify_crc(batch));
             let (len, reached) = earlier.fold((0, None), |(len, _), (header, batch)| {
                 (len + batch.len(), Some(header.next_offset()))
             });

@@ -2,7 +2,7 @@
 //!
 //! Linux keeps a write error with the file's inode, and may evict the inode once the file is closed. The next sync then succeeds. The failed pages are
 //! evicted with the inode, so a read reveals the loss while the journal still has the records. A lost write looks like any other damage. In both cases, the
-//! journal's bytes are written to the segment again. If the disk is failing, the sync that follows takes the directory offline.
+//! journal's bytes are written to the segment again. If the disk is failing, the sync takes the directory offline.
 //!
 //! Only a block's checksum shows that the block is restored. Any remaining damage is left to the ordinary repair.
 
@@ -11,7 +11,9 @@ use std::sync::{Arc, Weak};
 
 use super::damage::DamagedRange;
 use super::scan::Depth;
+use super::window::{CHUNK_BYTES, Window};
 use crate::directory::journal::Journal;
+use crate::partition::flush::FlushPoint;
 use crate::partition::partition_log::PartitionLog;
 use crate::segment::log_segment::LogSegment;
 use dohle_base::disk::storage::OpenMode;
@@ -35,7 +37,13 @@ impl PartitionLog {
                 break;
             }
             let is_journaled = self.flushed.max(segment.base_offset()) < self.durable;
-            segment.check_if_evicted(|| match is_journaled {
+            let is_damaged = !segment.damaged_ranges().is_empty();
+            let is_deleted = {
+                let mut state = segment.state();
+                state.was_deleted &= is_damaged;
+                state.was_deleted
+            };
+            segment.check_if_evicted(|| match is_journaled && !is_deleted {
                 true => blocking().and_then(|()| self.read_back(segment)),
                 false => Ok(()),
             })?;
@@ -62,15 +70,41 @@ impl PartitionLog {
         while let Some(position) = next {
             next = verifier.scrub(position)?;
         }
+        let mut damage = segment.damaged_ranges().into_iter();
+        let Some(range) = damage.find(|range| range.has_records() && range.end > self.durable)
+        else {
+            return Ok(());
+        };
+        let durable = self.mark_in(segment).map(|mark| mark.position);
+        self.require_intact_from(segment, durable.unwrap_or(range.position))
+    }
+
+    /// Fails for a lost write of batches that are not durable yet. The journal does not have them, and no flush may acknowledge them.
+    fn require_intact_from(&self, segment: &LogSegment, mut position: u32) -> io::Result<()> {
+        let lost = || {
+            let path = segment.path(".log");
+            let message = format!("the disk has lost a write to {}", path.display());
+            io::Error::new(io::ErrorKind::InvalidData, message)
+        };
+        let file = segment.file(&*self.storage)?;
+        let mut window = Window::new(Some(&*file), segment.size(), CHUNK_BYTES)?;
+        while position < segment.size() {
+            let header = window.header(position)?.ok_or_else(lost)?;
+            if !window.has_valid_crc(position, &header)? {
+                return Err(lost());
+            }
+            position += header.size_in_bytes() as u32;
+        }
         Ok(())
     }
 
+    /// The end of the durable records, if it is in this segment. A truncation clears it, syncs the segment and voids the journal's entries.
+    fn mark_in(&self, segment: &LogSegment) -> Option<FlushPoint> {
+        (self.durable_mark).filter(|mark| mark.segment == segment.base_offset())
+    }
+
     fn restore_from_journal(&self, segment: &LogSegment, damage: &DamagedRange) -> io::Result<()> {
-        // A truncation clears the mark. It syncs the segment and voids the journal's entries.
-        let mark = self
-            .durable_mark
-            .filter(|mark| mark.segment == segment.base_offset());
-        let Some((mark, journal)) = mark.zip(Weak::upgrade(&self.journal)) else {
+        let Some((mark, journal)) = self.mark_in(segment).zip(Weak::upgrade(&self.journal)) else {
             return Ok(());
         };
         self.write_tail()?;
@@ -82,6 +116,9 @@ impl PartitionLog {
             .contents()?
             .unreleased(self)
             .write_into(&*file, mark)?;
+        // The segment's own descriptor belongs to another file if a program has replaced this one.
+        file.sync_data()?;
+        segment.close_file();
         // Invalidates the verifications in progress, which may have read the old bytes.
         segment.state().on_files_changed();
         let verifier = segment.verifier(&self.storage, &self.epochs);

@@ -105,6 +105,8 @@ pub struct SegmentState {
     pub is_dense: bool,
     /// The manifest lacks something that verification has learned.
     pub is_changed: bool,
+    /// Another program has deleted the files. Until the repair, damage is no sign of a failing disk.
+    pub(crate) was_deleted: bool,
     /// An append is writing to the files, so their modification times prove nothing.
     pub(crate) is_being_written: bool,
     /// The last blocks may extend into it.
@@ -131,6 +133,7 @@ impl SegmentState {
             damaged_indexes: DamagedIndexes::default(),
             is_dense: false,
             is_changed: false,
+            was_deleted: false,
             is_being_written: false,
             tail: None,
             generation: 0,

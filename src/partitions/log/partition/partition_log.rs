@@ -350,6 +350,7 @@ impl PartitionLog {
         for segment in &self.segments {
             let mut state = segment.state();
             state.blocks.mark_missing_beyond(0);
+            state.was_deleted = true;
             state.on_files_changed();
         }
         (self.snapshot_offset, self.stored_epochs) = (None, None);

@@ -53,7 +53,11 @@ impl PartitionLog {
         self.write_tail()?;
         self.read_back_journaled(true)?;
         if let Some(first) = self.first_reopened_transaction(offset)? {
-            // Otherwise, the transaction would count as one whose marker the cleaner has removed.
+            // The transaction must not count as one whose marker the cleaner has removed. Later snapshots may list such transactions, which only the
+            // cleaner checkpoint ends.
+            self.snapshot_offset = None;
+            ProducerSnapshots::find(&*self.storage, &self.dir)?.remove_beyond(first)?;
+            self.storage.sync_dir(&self.dir)?;
             self.cleaning.on_truncated(first);
         }
         self.irreversibly(offset, |log| log.remove_from(offset))?;

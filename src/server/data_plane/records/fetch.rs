@@ -135,6 +135,12 @@ async fn serve(ctx: &RequestContext, body: Bytes) -> Result<Option<Response>, Re
     } else if params.isolation != Isolation::LogEnd {
         reader::refer_to_leader(&targets, &mut results);
     }
+    if params.isolation == Isolation::LogEnd
+        && !from_follower
+        && request.isolation_level == READ_COMMITTED
+    {
+        require_aborted(&mut results);
+    }
     withhold_above_quota(ctx, &mut results);
     if is_paced {
         let sent = sent(&targets, &results);
@@ -147,6 +153,17 @@ async fn serve(ctx: &RequestContext, body: Bytes) -> Result<Option<Response>, Re
         response.to_follower = from_follower;
     }
     Ok(response)
+}
+
+/// A repair that has requested the aborted transactions must not get records without them.
+fn require_aborted(results: &mut [FetchResult]) {
+    for result in results {
+        if (result.as_ref())
+            .is_ok_and(|outcome| outcome.slice.is_some() && outcome.aborted.is_none())
+        {
+            *result = Err(ErrorCode::KafkaStorageError);
+        }
+    }
 }
 
 /// The quota is checked after the wait, because other consumers may have used it meanwhile.

@@ -23,6 +23,13 @@ fn put(log: &mut PartitionLog, key: &[u8], value_bytes: usize) {
     append(log, &builder.build());
 }
 
+fn mark(log: &mut PartitionLog, producer: i64, committed: bool) {
+    let (marker, now) = (txn_marker(producer, committed, 1), TimestampMs(1));
+    log.append_as_leader(&marker, LeaderEpoch(0), AppendOrigin::Coordinator, now)
+        .unwrap();
+    log.on_high_watermark_updated(log.log_end_offset());
+}
+
 #[test]
 fn a_replay_does_not_reopen_a_transaction_whose_marker_was_removed() {
     // An expired producer loses its marker. A marker that bumps the epoch stays as an empty batch.
@@ -97,21 +104,45 @@ fn a_truncation_reopens_a_transaction_that_the_cleaner_has_passed() {
     for (checkpoint, end) in [(4, 3), (4, 1), (1, 2)] {
         let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
         let mut log = log(&storage, config());
-        let mark = |log: &mut PartitionLog, committed| {
-            let (marker, now) = (txn_marker(7, committed, 1), TimestampMs(1));
-            log.append_as_leader(&marker, LeaderEpoch(0), AppendOrigin::Coordinator, now)
-                .unwrap();
-            log.on_high_watermark_updated(log.log_end_offset());
-        };
         append(&mut log, &txn_batch(7, 0, 1));
         put(&mut log, b"first", 1);
         put(&mut log, b"second", 1);
-        mark(&mut log, true);
+        mark(&mut log, 7, true);
         log.set_cleaner_checkpoint(Some(Offset(checkpoint)));
         log.truncate_to(Offset(end)).unwrap();
         assert_eq!(log.first_unstable_offset(), Some(Offset::ZERO));
-        mark(&mut log, false);
+        mark(&mut log, 7, false);
         let aborted = log.collect_aborted(Offset::ZERO, log.log_end_offset());
         assert_eq!(aborted.unwrap().len(), 1);
     }
+}
+
+#[test]
+fn a_truncation_reopens_no_other_transaction() {
+    let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+    let mut config = config();
+    (config.cleanup_policy.compact, config.segment_bytes) = (true, 2000);
+    let mut log = log(&storage, config);
+    put(&mut log, b"first", 1200);
+    append(&mut log, &txn_batch(8, 0, 1));
+    append(&mut log, &txn_batch(7, 0, 1));
+    log.roll().unwrap();
+    mark(&mut log, 7, false);
+    put(&mut log, b"second", 1200);
+    mark(&mut log, 8, true);
+    log.expire_producers(now());
+    for day in 0..4 {
+        put(&mut log, b"other", 1);
+        log.roll().unwrap();
+        flush(&mut log);
+        let end = log.log_end_offset().0;
+        clean(&mut log, &mut cleaner(), end, day * 100_000_000)
+            .unwrap()
+            .unwrap();
+    }
+    log.truncate_to(Offset(5)).unwrap();
+    assert_eq!(
+        log.producers().open_transactions(),
+        [(Offset(1), ProducerId(8))]
+    );
 }

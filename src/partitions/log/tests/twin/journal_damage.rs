@@ -1,13 +1,16 @@
 //! Damage in records that are durable only in the journal. No other replica has them.
 
 use std::io::IoSlice;
+use std::sync::Arc;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::kinds::Kind;
+use super::node::Node;
 use super::operations::Run;
-use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
+use crate::test_log::{all_batches, append, batch, config};
+use dohle_base::disk::storage::{File, OpenMode, Storage, read_exact_at};
 use dohle_base::types::Offset;
 
 #[derive(Debug, Clone, Copy)]
@@ -101,4 +104,74 @@ impl Run {
         file.write_at(&mut [IoSlice::new(&bytes)], batch.position)
             .is_ok()
     }
+}
+
+/// Batches of one record each. Offsets 0 and 1 are flushed, 2 to 4 are journaled, and 5 and 6 are only written.
+fn partly_journaled() -> (Node, Arc<dyn File>, u64) {
+    let (mut node, batch) = (Node::empty(&config()), batch(1, 1, 100));
+    for offset in 0..7 {
+        append(&mut node.log, &batch);
+        match offset {
+            0..2 => node.log.flush_now().unwrap(),
+            2..5 => assert!(node.flush_to_journal()),
+            _ => {}
+        }
+    }
+    let path = node.log.active().unwrap().path(".log");
+    let file = node.disk.open(&path, OpenMode::Write).unwrap();
+    (node, file, batch.len() as u64)
+}
+
+fn write(file: &dyn File, position: u64, bytes: &[u8]) {
+    file.write_at(&mut [IoSlice::new(bytes)], position).unwrap();
+}
+
+fn read(file: &dyn File, len: u64) -> Vec<u8> {
+    let mut bytes = vec![0; len as usize];
+    read_exact_at(file, &mut bytes, 0).unwrap();
+    bytes
+}
+
+fn scrub_and_flush(node: &mut Node) {
+    node.log.distrust_files();
+    node.log.scrub_now().unwrap();
+    node.log.flush_now().unwrap();
+}
+
+#[test]
+fn no_flush_acknowledges_a_lost_write_that_the_journal_lacks() {
+    let (mut node, file, size) = partly_journaled();
+    write(&*file, 4 * size, &vec![0; 3 * size as usize]);
+    node.log.active().unwrap().evict_file();
+    for _attempt in 0..2 {
+        assert!(node.log.flush_now().is_err());
+        assert_eq!(node.log.durable_offset(), Offset(5));
+    }
+}
+
+#[test]
+fn a_damaged_length_in_the_journal_displaces_no_batch() {
+    let (mut node, file, size) = partly_journaled();
+    let intact = read(&*file, 7 * size);
+    write(&*file, 6 * size + 11, &[intact[6 * size as usize + 11] - 1]);
+    assert!(node.flush_to_journal());
+    scrub_and_flush(&mut node);
+    assert_eq!(read(&*file, 6 * size), intact[..6 * size as usize]);
+    assert_eq!(node.log.log_end_offset(), Offset(7));
+}
+
+#[test]
+fn appends_continue_in_a_file_that_has_replaced_the_segment() {
+    let (mut node, file, size) = partly_journaled();
+    assert!(node.flush_to_journal());
+    let path = node.log.active().unwrap().path(".log");
+    node.disk.remove_file(&path).unwrap();
+    let old_copy = node.disk.open(&path, OpenMode::Create).unwrap();
+    write(&*old_copy, 0, &read(&*file, 2 * size));
+    scrub_and_flush(&mut node);
+    assert_eq!(node.log.damage(), []);
+    append(&mut node.log, &batch(1, 1, 100));
+    node.log.flush_now().unwrap();
+    let restarted = Node::start(node.disk.after_process_crash(), 0, &config());
+    assert_eq!(all_batches(&restarted.log, 0).len(), 8);
 }
