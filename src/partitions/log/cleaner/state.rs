@@ -348,6 +348,7 @@ impl PartitionLog {
             return Ok(None);
         };
         found.first_uncleanable = self.end_of_pass(&found);
+        self.sync_expiry()?;
         let segments = self
             .segments
             .windows(2)

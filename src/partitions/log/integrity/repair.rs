@@ -95,6 +95,9 @@ impl PartitionLog {
     pub fn prepare_repair(&mut self, base_offset: Offset) -> io::Result<()> {
         self.cleaning.abort();
         self.restore_folder()?;
+        if self.may_be_compacted() {
+            self.sync_expiry()?;
+        }
         let (active, storage) = self.active_with_storage()?;
         if active.base_offset() != base_offset {
             return Ok(());

@@ -73,6 +73,7 @@ impl PartitionLog {
             epoch_file: _,
             stored_epochs: _,
             stored_expiry: _,
+            synced_expiry: _,
             names_dirty: _,
             metadata_dirty: _,
             retired_bytes: _,

@@ -124,6 +124,8 @@ pub struct PartitionLog {
     /// Replaced only by `set_producers`.
     pub(crate) producers: ProducerStateManager,
     pub(crate) stored_expiry: ExpiryMarker,
+    /// The same, if it is known to be durable.
+    pub(crate) synced_expiry: ExpiryMarker,
     pub(crate) log_start: Offset,
     pub(crate) log_end: Offset,
     /// The last value from `on_high_watermark_updated`. Transactions below it are stable, and only an unclean election truncates batches below it.
@@ -212,6 +214,7 @@ impl PartitionLog {
             flushes: FlushesInFlight::default(),
             is_journaled: false,
             journal: Weak::new(),
+            synced_expiry: ExpiryMarker::default(),
             incarnation: LogIncarnation::default(),
             cleaning: Cleaning::default(),
             verifications: Verifications::default(),

@@ -4,7 +4,7 @@
 //! expired producers are those that wrote last below one offset. A leader sends that position to its followers, and each replica stores it.
 //!
 //! The file has `DEM`, the format (1), the topic id, the offset, the leader epoch and a CRC-32C. It is overwritten in place. A higher marker is not synced,
-//! because the older one only keeps more producers. The epoch makes a marker harmless for the batches that follow a truncation, but only while the log has
+//! until a compaction relies on it, because the older one only keeps more producers. The epoch makes a marker harmless for the batches that follow a truncation, but only while the log has
 //! their epochs. A lower marker is therefore synced.
 
 use std::io::{self, IoSlice};
@@ -14,6 +14,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut};
 
 use crate::directory::checkpoint::{SmallFile, read_small_file};
+use crate::directory::replica_store::unless_full;
 use crate::partition::appender::Appender;
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::partition::partition_log::PartitionLog;
@@ -110,6 +111,18 @@ impl PartitionLog {
         Appender::new(self).store_expiry(true)
     }
 
+    /// Call this before a compaction, which may remove an expired producer's last batch and keep an earlier one. Without the marker, a replay would expect
+    /// the sequence number after that earlier batch.
+    pub(crate) fn sync_expiry(&mut self) -> io::Result<()> {
+        let marker = self.expiry_marker();
+        if marker.offset == Offset::ZERO || [self.stored_expiry, self.synced_expiry] == [marker; 2]
+        {
+            return Ok(());
+        }
+        let stored = Appender::new(self).store_expiry(true);
+        unless_full(stored, &self.dir, "cannot store the producer expiry marker")
+    }
+
     /// See `Appender::adopt_expiry`.
     pub fn adopt_expiry(&mut self, marker: ExpiryMarker) {
         Appender::new(self).adopt_expiry(marker);
@@ -155,6 +168,11 @@ impl Appender<'_> {
             Ok(())
         })?;
         self.stored_expiry = marker;
+        self.synced_expiry = if is_durable {
+            marker
+        } else {
+            ExpiryMarker::default()
+        };
         Ok(())
     }
 }
