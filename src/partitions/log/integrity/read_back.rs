@@ -132,7 +132,7 @@ impl PartitionLog {
             }
         }
         if self.journaled_damage(segment).is_none() {
-            dohle_base::error!(partition = %self.topic_partition, %damage, "restored damaged records from the journal; check the disk");
+            dohle_base::error!(partition = %self.topic_partition, file = %damage.file.display(), position = damage.position, "restored damaged records from the journal; check the disk");
         }
         Ok(())
     }
