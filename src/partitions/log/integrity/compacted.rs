@@ -50,6 +50,8 @@ pub(super) struct CompactedLog {
     pub is_still_compacted: bool,
     /// The last offsets of the batches whose headers must stay: each producer's last batch, and the log's.
     pub last_batches: HashSet<Offset>,
+    /// A replay has crossed the damage, so any batch in it may be its producer's last.
+    pub are_producers_unknown: bool,
 }
 
 /// How far the local log is compacted, from the damaged segment on.
@@ -124,9 +126,13 @@ struct Obsolete {
     latest: HashMap<u128, Offset>,
     memory: Lease,
     aborted: HashSet<Offset>,
-    /// Committed batches whose marker the local cleaner has already removed. All of their records except tombstones are superseded.
+    /// Batches whose marker the local cleaner has already removed. All of their records except tombstones are superseded.
     unmarked: HashSet<Offset>,
     open: HashMap<ProducerId, OpenTransaction>,
+    /// The producers whose transaction may have ended in a range that both replicas lack. Its batches are kept.
+    undecided: HashSet<ProducerId>,
+    /// The local cleaner may have removed the marker of such a transaction, so its batches can be neither kept nor omitted.
+    is_ambiguous: bool,
 }
 
 impl Obsolete {
@@ -135,13 +141,14 @@ impl Obsolete {
         if header.is_control() {
             let marker = marker_of(header, batch).map_err(invalid)?;
             let ended = self.open.remove(&header.producer_id).unwrap_or_default();
-            if !marker.is_some_and(|marker| marker.committed) {
-                self.aborted.extend(ended.batches);
-                return Ok(());
-            }
-            self.commit(ended.records);
+            let was_undecided = self.undecided.remove(&header.producer_id);
             if local.has_removed_marker(offset) {
-                self.unmarked.extend(ended.batches);
+                self.unmarked.extend(&ended.batches);
+                self.is_ambiguous |= was_undecided;
+            }
+            match marker.is_some_and(|marker| marker.committed) {
+                true => self.commit(ended.records),
+                false => self.aborted.extend(ended.batches),
             }
             return Ok(());
         }
@@ -171,6 +178,12 @@ impl Obsolete {
             self.commit(records);
         }
         Ok(())
+    }
+
+    /// The range may hide markers. An open transaction must not take the outcome of its producer's next one.
+    fn on_missing_range(&mut self) {
+        let open = self.open.drain().filter(|(_, txn)| !txn.batches.is_empty());
+        self.undecided.extend(open.map(|(producer, _)| producer));
     }
 
     fn commit(&mut self, records: Vec<(u128, Offset)>) {
@@ -204,8 +217,10 @@ impl Obsolete {
         };
         let batch = rewritten.map_err(invalid)?.map_or(batch, Bytes::from);
         let has_records = BatchHeader::parse(&batch).map_err(invalid)?.records_count > 0;
+        let may_be_last = log.last_batches.contains(&header.last_offset())
+            || log.are_producers_unknown && header.has_producer_id();
         // Without its marker, even an empty batch would leave a transaction open forever.
-        let retains_header = log.last_batches.contains(&header.last_offset()) && !is_unmarked;
+        let retains_header = may_be_last && !is_unmarked;
         Ok((has_records || retains_header).then_some(batch))
     }
 }
@@ -301,6 +316,8 @@ impl<'a> Splice<'a> {
             aborted: HashSet::new(),
             unmarked: HashSet::new(),
             open: HashMap::new(),
+            undecided: HashSet::new(),
+            is_ambiguous: false,
         };
         let mut reader = ReplicaReader::new(self.source, replica, self.epochs);
         let mut next = offsets.start;
@@ -322,7 +339,11 @@ impl<'a> Splice<'a> {
                                 obsolete.observe(&batch.header, bytes, local).map(|()| true)
                             }
                             Part::Batch(..) => Ok(false),
-                            Part::Damage(start, _) => Ok(start.offset < until),
+                            Part::Damage(start, _) if start.offset < until => {
+                                obsolete.on_missing_range();
+                                Ok(true)
+                            }
+                            Part::Damage(..) => Ok(false),
                         },
                     )?;
                     until
@@ -330,8 +351,8 @@ impl<'a> Splice<'a> {
                 ReadOutcome::End | ReadOutcome::Unreachable => return Ok(false),
             };
         }
-        self.obsolete = Some(obsolete);
-        Ok(true)
+        self.obsolete = Some(obsolete).filter(|obsolete| !obsolete.is_ambiguous);
+        Ok(self.obsolete.is_some())
     }
 
     /// Call after `adapt` has seen all batches once. Each pruner makes one pass through the log.

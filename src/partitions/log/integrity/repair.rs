@@ -39,7 +39,7 @@ pub struct RepairPlan {
     /// The producer state at the segment's start, if `Target` needs it.
     producers: Option<ProducerStateManager>,
     compacted: Option<CompactedLog>,
-    /// The aborted transactions that overlap this segment. Set only for a compacted log whose transaction indexes are intact.
+    /// The aborted transactions that overlap this segment. Set only for a compacted log whose transaction indexes are intact and complete.
     pub(super) all_aborted: Option<Vec<AbortedTxn>>,
     first_undecided: Option<Offset>,
     skip: Option<SkipPlan>,
@@ -152,7 +152,9 @@ impl PartitionLog {
             file: segment.file(&*self.storage)?,
             has_damaged_index,
             producers: producers.transpose()?,
-            all_aborted: aborted_in(later).filter(|_| is_compacted && are_producers_known),
+            all_aborted: aborted_in(later).filter(|all| {
+                is_compacted && are_producers_known && !all.iter().any(AbortedTxn::is_placeholder)
+            }),
             first_undecided: self.producers.first_undecided_offset(),
             skip: skip.map(|skip| {
                 let producers = self.producers.clone();
@@ -186,6 +188,7 @@ impl PartitionLog {
             checkpoint: self.cleaner_checkpoint().unwrap_or(Offset::ZERO),
             is_still_compacted: self.config.cleanup_policy.compact,
             last_batches: last.chain([self.log_end.plus(-1)]).collect(),
+            are_producers_unknown: self.are_producers_unknown(),
         })
     }
 
@@ -644,7 +647,9 @@ impl<'a> Refill<'a> {
             ..block.end
         };
         if let Some(next) = salvaged.get(at) {
-            let follows = next.position == from.position && next.header.base_offset < missing.end;
+            // If no bytes are missing from a compacted log, neither are records.
+            let reach = missing.end.plus(self.plan.compacted.is_some().into());
+            let follows = next.position == from.position && next.header.base_offset < reach;
             if follows || next.header.base_offset <= missing.start {
                 return Ok((
                     Piece::Batches(vec![self.plan.read(next)?]),

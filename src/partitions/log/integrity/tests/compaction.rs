@@ -97,6 +97,14 @@ fn table_of(log: &PartitionLog) -> Table {
     table
 }
 
+/// The last offset of each producer's last batch.
+fn last_batches(log: &PartitionLog) -> Vec<Option<Offset>> {
+    let entries = log.producers().entries().into_iter();
+    entries
+        .map(|(_, entry)| Some(entry.batches.back()?.last_offset))
+        .collect()
+}
+
 /// Two replicas whose cleaners have run on different days, and the table that both hold.
 fn replicas(random: &mut StdRng) -> ([PartitionLog; 2], Table) {
     let mut logs = [(); 2].map(|()| reopened(storage_with(&Files::new())));
@@ -129,7 +137,9 @@ fn a_repair_changes_no_key_whichever_cleaner_is_ahead() {
     for seed in 0..seeds {
         let random = &mut StdRng::seed_from_u64(seed);
         let ([mut old, source], mut table) = replicas(random);
-        let mut log = reopened(storage_with(&damaged_files(&mut old, random)));
+        let mut files = damaged_files(&mut old, random);
+        files.retain(|name, _| seed % 2 == 0 || !name.contains(".snapshot"));
+        let mut log = reopened(storage_with(&files));
         // An interrupted pass leaves no checkpoint.
         log.set_cleaner_checkpoint(old.cleaner_checkpoint().filter(|_| seed % 3 > 0));
         let shortfall = repair(&mut log, &Others(vec![Some(&source)]), None);
@@ -138,6 +148,9 @@ fn a_repair_changes_no_key_whichever_cleaner_is_ahead() {
         let copy = copy_of(&log);
         assert_eq!(copy.producers().first_undecided_offset(), None, "{seed}");
         assert_eq!(table_of(&copy), table, "seed {seed}, on a new replica");
+        for repaired in [&log, &copy] {
+            assert_eq!(last_batches(repaired), last_batches(&old), "seed {seed}");
+        }
         let mut logs = [log, source];
         for day in 7..9 {
             write(&mut logs, &mut table, random);
@@ -145,6 +158,93 @@ fn a_repair_changes_no_key_whichever_cleaner_is_ahead() {
         }
         assert_eq!(table_of(&logs[0]), table, "seed {seed}, after compaction");
     }
+}
+
+#[test]
+fn replicas_with_different_damaged_batches_repair_each_other() {
+    let seeds = std::env::var("DOHLE_SIM_SEEDS").map_or(60, |seeds| seeds.parse().unwrap());
+    // In run 117, a source lacks a commit marker, and the producer's next transaction is aborted.
+    let fails = |seed: &u64| std::panic::catch_unwind(|| repair_each_other(*seed)).is_err();
+    let failed: Vec<_> = (0..seeds).chain([117]).filter(fails).collect();
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
+}
+
+fn repair_each_other(seed: u64) {
+    let random = &mut StdRng::seed_from_u64(seed);
+    let ([mut old, _], table) = replicas(random);
+    old.close_clean().unwrap();
+    let files = files_of(&*old.storage);
+    let mut names = segments(&files);
+    names.retain(|name| batch_starts(&files[name]).len() > 5);
+    let name = &names[random.random_range(0..names.len())];
+    let mut bounds = batch_starts(&files[name]);
+    bounds.push(files[name].len());
+    let first = random.random_range(0..bounds.len() - 5);
+    let batches = rand::seq::index::sample(random, 5, 3).into_iter();
+    let damaged = |at: usize| {
+        let mut files = files.clone();
+        files.get_mut(name).unwrap()[bounds[first + at]..bounds[first + at + 1]].fill(0xa5);
+        files.retain(|name, _| seed % 2 == 0 || !name.ends_with(".txnindex"));
+        let mut log = reopened(storage_with(&files));
+        log.set_cleaner_checkpoint(old.cleaner_checkpoint());
+        log.scrub_now().unwrap();
+        log
+    };
+    let mut logs: Vec<_> = batches.map(damaged).collect();
+    for _attempt in 0..12 {
+        let mut log = logs.remove(0);
+        repair(&mut log, &Others(logs.iter().map(Some).collect()), None);
+        logs.push(log);
+    }
+    for log in &logs {
+        assert_eq!(log.damage(), [], "seed {seed}");
+        assert_eq!(table_of(log), table, "seed {seed}");
+        assert_eq!(last_batches(log), last_batches(&old), "seed {seed}");
+    }
+}
+
+/// A deleted key may return, and a repair may wait for the source's cleaner: see "Limits of repair" in the manual.
+#[test]
+fn damaged_replicas_whose_cleaners_differ_lose_no_key() {
+    let seeds = std::env::var("DOHLE_SIM_SEEDS").map_or(40, |seeds| seeds.parse().unwrap());
+    let repairs = |seed: u64| {
+        let random = &mut StdRng::seed_from_u64(seed);
+        let (logs, table) = replicas(random);
+        let near = random.random_range(0..logs[0].log_end_offset().0 - 40);
+        let mut logs = Vec::from(logs.map(|mut old| {
+            old.close_clean().unwrap();
+            let mut files = files_of(&*old.storage);
+            let offset = Offset(near + random.random_range(0..15));
+            let batch = old.read(offset, 0, old.log_end_offset(), true);
+            let batch = batch.unwrap().unwrap();
+            let name = format!("{:020}.log", batch.first_offset.0);
+            let name = segments(&files).into_iter().rfind(|other| *other <= name);
+            let bytes = &mut files.get_mut(&name.unwrap()).unwrap()[batch.position as usize..];
+            bytes[..batch.len as usize].fill(0xa5);
+            files.retain(|name, _| seed % 2 == 0 || !name.ends_with(".txnindex"));
+            let mut log = reopened(storage_with(&files));
+            log.set_cleaner_checkpoint(old.cleaner_checkpoint());
+            log.scrub_now().unwrap();
+            log
+        }));
+        for _attempt in 0..6 {
+            let mut log = logs.remove(0);
+            repair(&mut log, &Others(logs.iter().map(Some).collect()), None);
+            logs.push(log);
+        }
+        logs.retain(|log| log.damage().is_empty());
+        for log in &logs {
+            let mut found = table_of(log);
+            found.retain(|key, _| table.contains_key(key));
+            assert_eq!(found, table, "seed {seed}");
+        }
+        logs.len()
+    };
+    let repaired: usize = (0..seeds).map(repairs).sum();
+    assert!(
+        repaired as u64 > seeds / 2,
+        "only {repaired} logs were repaired"
+    );
 }
 
 #[test]
