@@ -19,20 +19,28 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use rand::RngExt;
 
 use self::kinds::Kind;
+use self::node::Node;
 use self::operations::Run;
 use dohle_base::disk::fault::FailurePoint;
+use dohle_base::types::Offset;
 
 const MAX_FAILURES: usize = 200;
-/// Runs with rare sequences of operations. They depend on `Kind::WEIGHTS`.
-const REGRESSION_SEEDS: &[u64] = &[
-    203, 1749, // A truncation reopens a repaired segment.
-    752, 924, // Retention deletes a repaired segment.
-    320, 1738, // A moved or restored log loses all of a producer's later batches.
-    359,
-    415, // A truncation removes the last batch of a producer whose earlier ones are compacted.
-    290, 736,  // Recovery rebuilds an index with other entries.
-    1218, // A reset follows an unsynced expiry marker.
-    725,  // An empty log moves.
+/// Runs with rare sequences of operations, for each test. They depend on `Kind::WEIGHTS`.
+const RARE_SEQUENCES: &[&[u64]] = &[
+    &[203, 1749], // A truncation reopens a repaired segment.
+    &[752, 924],  // Retention deletes a repaired segment.
+    &[320, 1738], // A moved or restored log loses all of a producer's later batches.
+    &[359, 415], // A truncation removes the last batch of a producer whose earlier ones are compacted.
+    &[290, 736], // Recovery rebuilds an index with other entries.
+    &[1218],     // A reset follows an unsynced expiry marker.
+    &[725],      // An empty log moves.
+];
+const RARE_INTERRUPTIONS: &[u64] = &[
+    230, // The log start has passed the manifest's end.
+    345, // A power failure follows the compaction of an expired producer's batches.
+];
+const RARE_LATE_REPAIRS: &[u64] = &[
+    511, // A damaged marker is deleted before its repair.
 ];
 
 fn seeds(variable: &str, default: u64) -> Range<u64> {
@@ -59,7 +67,7 @@ impl Failures {
 fn twins_are_indistinguishable_after_every_operation() {
     let mut effective = BTreeMap::<Kind, usize>::new();
     let mut failures = Failures::default();
-    for seed in seeds("DOHLE_TWIN_SEEDS", 32).chain(REGRESSION_SEEDS.iter().copied()) {
+    for seed in seeds("DOHLE_TWIN_SEEDS", 32).chain(RARE_SEQUENCES.concat()) {
         failures.catch(|| {
             let mut run = Run::new(seed, seed % 2 == 1);
             for _ in 0..70 {
@@ -83,7 +91,7 @@ fn twins_are_indistinguishable_after_every_operation() {
 #[test]
 fn twins_are_indistinguishable_after_interrupted_operations() {
     let (mut interrupted, mut failures) = (BTreeMap::<Kind, usize>::new(), Failures::default());
-    for seed in seeds("DOHLE_TWIN_SEEDS", 64) {
+    for seed in seeds("DOHLE_TWIN_SEEDS", 64).chain(RARE_INTERRUPTIONS.to_vec()) {
         failures.catch(|| {
             let mut run = Run::new(seed, seed % 2 == 1);
             run.vary_weights();
@@ -112,7 +120,7 @@ fn twins_are_indistinguishable_after_interrupted_operations() {
 #[test]
 fn twins_are_indistinguishable_after_a_late_repair() {
     let mut failures = Failures::default();
-    for seed in seeds("DOHLE_TWIN_SEEDS", 64) {
+    for seed in seeds("DOHLE_TWIN_SEEDS", 64).chain(RARE_LATE_REPAIRS.to_vec()) {
         failures.catch(|| {
             let mut run = Run::new(seed, seed % 2 == 1);
             run.vary_weights();
@@ -154,6 +162,16 @@ fn twins_are_indistinguishable_after_damage_to_journaled_records() {
         damaged >= seeds.count(),
         "records rarely depend on the journal"
     );
+}
+
+#[test]
+fn the_reset_of_a_new_log_survives_a_power_failure() {
+    let config = node::small_segments(false);
+    let mut node = Node::empty(&config);
+    node.cut = node.log.begin_anew_at(Offset(10)).unwrap();
+    node.settle();
+    let restarted = Node::start(node.disk.after_power_failure(&mut || false), 0, &config);
+    assert_eq!(restarted.log.log_end_offset(), Offset(10));
 }
 
 #[test]

@@ -204,3 +204,40 @@ fn replicas_with_damaged_transaction_indexes_repair_each_other() {
         assert_eq!(observed(&mut second), expected);
     }
 }
+
+#[test]
+fn a_power_failure_during_the_repair_of_a_marker_exposes_no_aborted_record() {
+    let files = interleaved(Stop::Crash);
+    let source = after(Stop::Crash, &storage_with(&files));
+    let (others, mut expected) = (Others(vec![Some(&source)]), committed_offsets(&source));
+    // Without the index, nothing shows that the marker at offset 9 was an abort.
+    let mut files = without(&files, 9..10);
+    files.retain(|name, _| !name.ends_with(".txnindex"));
+    let disk = CrashStorage::default();
+    put(&disk, &files);
+    let mut log = after(Stop::Crash, &(Arc::new(disk.clone()) as _));
+    // Recovery rebuilds the index of the last flushed segment in any case.
+    log.roll().unwrap();
+    expected.push(append(&mut log, &batch(1, 1, 10)).first_offset.0 as usize);
+    flush(&mut log);
+    let (first, end) = (disk.steps(), log.log_end_offset().0);
+    assert_eq!(repair(&mut log, &others, None), None);
+    for step in first..=disk.steps() {
+        for outcome in [CrashOutcome::Nothing, CrashOutcome::Everything] {
+            let found = open_log(config(), false, end);
+            let disk = Arc::new(disk.after_crash(step, outcome));
+            let mut log = open(disk, Path::new(DIR), found, &|_| {}).unwrap();
+            assert_eq!(repair(&mut log, &others, None), None, "step {step}");
+            assert_eq!(committed_offsets(&log), expected, "step {step}");
+        }
+    }
+}
+
+#[test]
+fn the_index_of_an_empty_active_segment_is_repaired() {
+    let mut log = after(Stop::Crash, &storage_with(&interleaved(Stop::Crash)));
+    log.roll().unwrap();
+    log.active_mut().unwrap().mark_aborted_incomplete();
+    log.prepare_repair(log.log_end_offset()).unwrap();
+    assert_eq!(log.damage(), []);
+}
