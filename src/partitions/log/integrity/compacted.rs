@@ -25,6 +25,7 @@ use crate::cleaner::{retain_records, without_records};
 use crate::partition::append_as_leader::marker_of;
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::producers::producer_recovery::invalid;
+use crate::segment::transaction_index::AbortedTxn;
 use dohle_base::memory::{Lease, Purpose, budget};
 
 /// Above this number of keys, the damaged range is divided, and the source is read once for each part.
@@ -186,6 +187,14 @@ impl Obsolete {
         self.undecided.extend(open.map(|(producer, _)| producer));
     }
 
+    /// The local cleaner may have removed a marker from a range that the replica lacks.
+    fn on_local_gap(&mut self, gap: Range<Offset>) {
+        if !gap.is_empty() {
+            self.on_missing_range();
+            self.is_ambiguous |= !self.undecided.is_empty();
+        }
+    }
+
     fn commit(&mut self, records: Vec<(u128, Offset)>) {
         for (key, offset) in records {
             if let Some(latest) = self.latest.get_mut(&key) {
@@ -330,22 +339,28 @@ impl<'a> Splice<'a> {
                 // The replica lacks this range, so use the local log's batches for it. Replicas that are damaged in different places must still be
                 // able to repair each other.
                 ReadOutcome::Unknown(until) => {
+                    let mut covered = next;
                     walk_log(
                         &self.log.segments,
                         next,
                         Depth::Full,
                         &mut |part| match part {
                             Part::Batch(batch, bytes) if batch.header.base_offset < until => {
+                                obsolete.on_local_gap(covered..batch.header.base_offset);
+                                covered = batch.header.next_offset();
                                 obsolete.observe(&batch.header, bytes, local).map(|()| true)
                             }
                             Part::Batch(..) => Ok(false),
-                            Part::Damage(start, _) if start.offset < until => {
+                            Part::Damage(start, block) if start.offset < until => {
+                                obsolete.on_local_gap(covered..start.offset);
+                                covered = block.end.offset;
                                 obsolete.on_missing_range();
                                 Ok(true)
                             }
                             Part::Damage(..) => Ok(false),
                         },
                     )?;
+                    obsolete.on_local_gap(covered..until);
                     until
                 }
                 ReadOutcome::End | ReadOutcome::Unreachable => return Ok(false),
@@ -362,7 +377,12 @@ impl<'a> Splice<'a> {
             let reader = ReplicaReader::new(self.source, *replica, self.epochs);
             (reader, *until)
         });
+        let aborted =
+            (self.log.segments.iter()).flat_map(|segment| segment.aborted.iter().flatten());
+        let aborted = aborted.filter(|txn| self.span.contains(&txn.last_offset));
         Pruner {
+            aborted: aborted.copied().collect(),
+            last_batches: Some(&self.log.last_batches),
             readers: readers.collect(),
             unreachable: None,
         }
@@ -373,6 +393,9 @@ impl<'a> Splice<'a> {
 #[derive(Default)]
 pub(super) struct Pruner<'a> {
     readers: Vec<(ReplicaReader<'a>, Offset)>,
+    /// The aborted transactions whose markers the repair may drop.
+    aborted: Vec<AbortedTxn>,
+    last_batches: Option<&'a HashSet<Offset>>,
     /// The unreachable replica, if that caused the error that `prune` returned.
     pub unreachable: Option<NodeId>,
 }
@@ -394,7 +417,20 @@ impl Pruner<'_> {
             }
             let (theirs, bytes) = match reader.seek(ours.base_offset) {
                 ReadOutcome::Batch(header, bytes) => (header, bytes),
-                ReadOutcome::Unknown(_) | ReadOutcome::End => continue,
+                ReadOutcome::Unknown(_) | ReadOutcome::End => {
+                    let is_aborted = self.aborted.iter().any(|txn| {
+                        txn.producer_id == ours.producer_id
+                            && txn.last_offset < *until
+                            && (txn.first_offset..txn.last_offset).contains(&ours.base_offset)
+                    });
+                    // Without its marker, an aborted batch would become visible. The source keeps the marker of a producer's last batch.
+                    let is_last =
+                        (self.last_batches).is_some_and(|last| last.contains(&ours.last_offset()));
+                    if is_aborted && ours.is_transactional() && !is_last {
+                        return Ok(Some(Vec::new()));
+                    }
+                    continue;
+                }
                 ReadOutcome::Unreachable => {
                     self.unreachable = Some(reader.replica);
                     return Err(io::ErrorKind::ConnectionAborted.into());

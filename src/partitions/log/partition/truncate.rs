@@ -56,7 +56,9 @@ impl PartitionLog {
             // The transaction must not count as one whose marker the cleaner has removed. Later snapshots may list such transactions, which only the
             // cleaner checkpoint ends.
             self.snapshot_offset = None;
-            ProducerSnapshots::find(&*self.storage, &self.dir)?.remove_beyond(first)?;
+            // No replay can rebuild the snapshot at the first segment.
+            let last = first.max(self.first_base_offset());
+            ProducerSnapshots::find(&*self.storage, &self.dir)?.remove_beyond(last)?;
             self.storage.sync_dir(&self.dir)?;
             self.cleaning.on_truncated(first);
         }

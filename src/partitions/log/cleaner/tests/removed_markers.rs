@@ -146,3 +146,29 @@ fn a_truncation_reopens_no_other_transaction() {
         [(Offset(1), ProducerId(8))]
     );
 }
+
+#[test]
+fn a_truncation_keeps_the_snapshot_at_the_log_start() {
+    let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+    let mut log = log(&storage, config());
+    append(&mut log, &txn_batch(8, 0, 1));
+    mark(&mut log, 8, true);
+    append(&mut log, &txn_batch(7, 0, 1));
+    log.roll().unwrap();
+    flush(&mut log);
+    put(&mut log, b"first", 1);
+    put(&mut log, b"second", 1);
+    mark(&mut log, 7, true);
+    flush(&mut log);
+    log.delete_records_before(Offset(3)).unwrap();
+    drop(log.delete_old_segments(Offset(6), TimestampMs(1)).unwrap());
+    flush(&mut log);
+    log.set_cleaner_checkpoint(Some(Offset(6)));
+    let before = log.producers_before(Offset(5)).unwrap();
+    assert_eq!(before.len(), 2);
+    log.truncate_to(Offset(5)).unwrap();
+    assert_eq!(
+        (log.producers().len(), log.producers().open_transactions()),
+        (before.len(), before.open_transactions())
+    );
+}

@@ -335,3 +335,87 @@ fn unexpected_gaps_cost_no_fetches() {
         assert!(others.1.get() < BATCHES / 2, "{:?} fetches", others.1);
     }
 }
+
+/// The source's copy of an abort marker is damaged, and the local cleaner has removed that marker.
+fn repair_with_hidden_abort_marker(is_salvaged: bool) {
+    let put = |key: u8, value: &[u8], producer: Option<i64>| {
+        let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
+        if let Some(id) = producer {
+            batch = batch
+                .producer(ProducerId(id), ProducerEpoch(0), 0)
+                .transactional(true);
+        }
+        batch.append(TimestampMs(1), Some(&[key]), Some(value), &[]);
+        batch.build()
+    };
+    let write = |log: &mut PartitionLog, batches: &[Vec<u8>]| {
+        for batch in batches {
+            log.append_as_leader(
+                batch,
+                LeaderEpoch(0),
+                AppendOrigin::Coordinator,
+                TimestampMs(1),
+            )
+            .unwrap();
+        }
+        log.roll().unwrap();
+        flush(log);
+        log.on_high_watermark_updated(log.log_end_offset());
+    };
+    let mut logs = [(); 2].map(|()| reopened(storage_with(&Files::new())));
+    for (at, log) in logs.iter_mut().enumerate() {
+        write(
+            log,
+            &[
+                put(1, b"committed", None),
+                put(1, b"aborted", Some(7)),
+                put(2, b"x", None),
+                put(3, b"x", None),
+                txn_marker(7, false, 1),
+                put(4, b"x", None),
+                put(5, b"x", Some(7)),
+                txn_marker(7, true, 1),
+                put(6, b"x", None),
+            ],
+        );
+        for day in 1..5 {
+            write(log, &[put(10 + day as u8, &[0; 900], None)]);
+            if at == 0 {
+                compact(log, day);
+            }
+        }
+    }
+    let table = table_of(&logs[0]);
+    assert_eq!(table[&vec![1]], b"committed");
+    assert!(!readable(&logs[0]).contains_key(&4));
+    let mut damage = [0, 4].into_iter();
+    let [mut log, mut source] = logs.map(|mut old| {
+        old.close_clean().unwrap();
+        let (mut files, at) = (files_of(&*old.storage), damage.next().unwrap());
+        let name = segments(&files)[0].clone();
+        let starts = batch_starts(&files[&name]);
+        files.get_mut(&name).unwrap()[starts[at]..starts[at + 1]].fill(0xa5);
+        let mut log = reopened(storage_with(&files));
+        log.set_cleaner_checkpoint(old.cleaner_checkpoint());
+        log.scrub_now().unwrap();
+        log
+    });
+    if is_salvaged {
+        repair(&mut source, &Others(vec![]), None);
+        repair(&mut log, &Others(vec![]), None);
+    }
+    for _ in 0..2 {
+        repair(&mut log, &Others(vec![Some(&source)]), None);
+        repair(&mut source, &Others(vec![Some(&log)]), None);
+    }
+    for log in [&log, &source] {
+        assert_eq!(log.damage(), []);
+        assert_eq!(table_of(log), table);
+    }
+}
+
+#[test]
+fn a_transaction_stays_aborted_if_one_replica_has_removed_its_marker_and_the_other_has_lost_it() {
+    repair_with_hidden_abort_marker(false);
+    repair_with_hidden_abort_marker(true);
+}
