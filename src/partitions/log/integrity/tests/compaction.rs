@@ -184,7 +184,7 @@ fn repair_each_other(seed: u64) {
     let damaged = |at: usize| {
         let mut files = files.clone();
         files.get_mut(name).unwrap()[bounds[first + at]..bounds[first + at + 1]].fill(0xa5);
-        files.retain(|name, _| seed % 2 == 0 || !name.ends_with(".txnindex"));
+        files.retain(|name, _| seed.is_multiple_of(2) || !name.ends_with(".txnindex"));
         let mut log = reopened(storage_with(&files));
         log.set_cleaner_checkpoint(old.cleaner_checkpoint());
         log.scrub_now().unwrap();
@@ -221,7 +221,7 @@ fn damaged_replicas_whose_cleaners_differ_lose_no_key() {
             let name = segments(&files).into_iter().rfind(|other| *other <= name);
             let bytes = &mut files.get_mut(&name.unwrap()).unwrap()[batch.position as usize..];
             bytes[..batch.len as usize].fill(0xa5);
-            files.retain(|name, _| seed % 2 == 0 || !name.ends_with(".txnindex"));
+            files.retain(|name, _| seed.is_multiple_of(2) || !name.ends_with(".txnindex"));
             let mut log = reopened(storage_with(&files));
             log.set_cleaner_checkpoint(old.cleaner_checkpoint());
             log.scrub_now().unwrap();
