@@ -74,7 +74,12 @@ impl Cleaning {
         self.rewound_from = self.rewound_from.min(end);
     }
 
-    /// The offset that a cleaning is known to have reached. Every transaction below it is decided.
+    /// Sets `cleaned_below` for the replay of the journal, which precedes `set_cleaner_checkpoint`.
+    pub(crate) fn on_opened(&mut self, cleaned_below: Offset) {
+        self.rewound_from = cleaned_below;
+    }
+
+    /// The offset that a cleaning is known to have reached.
     pub(crate) fn cleaned_below(&self) -> Offset {
         self.rewound_from.max(self.checkpoint.unwrap_or_default())
     }
@@ -191,7 +196,7 @@ impl PartitionLog {
         self.cleaning.rewound_from = self.cleaning.cleaned_below();
         self.cleaning.checkpoint = offset.filter(|at| *at <= self.log_end);
         self.cleaning.was_compacted |= offset.is_some();
-        self.apply_markers();
+        self.on_changed();
     }
 
     pub fn is_uncleanable(&self) -> bool {

@@ -1,11 +1,24 @@
 //! The one way in which a log gets its producer state, and the state that a log passes to its successor.
 //!
-//! Producers, open and aborted transactions and the last stable offset are a function of the log's batches and of four markers: the log start offset,
-//! the high watermark, the expiry marker and the cleaner checkpoint. Opening, truncation, a reset, a repair and a move all end in `set_producers`, which applies the markers.
+//! Producers, open and aborted transactions and the last stable offset are a function of the log's batches and of three markers: the log start offset,
+//! the high watermark and the expiry marker. Opening, truncation, a reset, a repair and a move all end in `set_producers`, which applies the markers.
+
+use std::io;
+use std::ops::Range;
 
 use super::partition_log::PartitionLog;
 use crate::producers::producer_recovery::Replayed;
-use dohle_base::types::Offset;
+use crate::segment::log_segment::WalkStep;
+use dohle_base::types::{Offset, ProducerId};
+
+/// What a log still has of a transaction's batches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Remains {
+    Nothing,
+    Batches,
+    /// No intact batch remains, but the transaction's offsets include damage.
+    Unknown,
+}
 
 impl PartitionLog {
     /// Installs the state at the log end.
@@ -14,10 +27,8 @@ impl PartitionLog {
         self.apply_markers();
     }
 
-    pub(crate) fn apply_markers(&mut self) {
-        let cleaned = self.cleaning.cleaned_below();
-        self.producers
-            .end_unmarked_transactions(cleaned, self.log_start);
+    fn apply_markers(&mut self) {
+        self.producers.end_discarded_transactions(self.log_start);
         // The state may have been merged from several sources.
         self.producers.set_expiry_marker(self.expiry_marker());
         self.producers
@@ -26,13 +37,64 @@ impl PartitionLog {
     }
 
     /// Installs the result of a replay of the local segments.
-    pub(crate) fn set_replayed_producers(&mut self, mut replayed: Replayed) {
+    pub(crate) fn set_replayed_producers(&mut self, mut replayed: Replayed) -> io::Result<()> {
         if self.is_tiered {
             // Keep the producers that are known from the remote tier, because the snapshot at the first segment may be missing or damaged.
             let remote = self.producers.before(self.first_base_offset());
             replayed.state.add_missing(remote);
         }
         self.set_producers(replayed);
+        self.end_compacted_transactions(false)
+    }
+
+    /// Ends the transactions that a snapshot lists as open, and whose markers the cleaner has removed since. The cleaner removes a marker only after
+    /// all batches of its transaction, so a transaction that still has a batch is open. The cleaner checkpoint alone cannot show this, because an
+    /// unclean election can truncate the marker of a transaction that the cleaner has passed. With `despite_damage`, it decides where damage hides the batches.
+    pub(crate) fn end_compacted_transactions(&mut self, despite_damage: bool) -> io::Result<()> {
+        for (first, producer) in self.producers.open_transactions() {
+            let last = self.producers.last_offset(producer).unwrap_or(first);
+            let is_cleaned = last < self.cleaning.cleaned_below();
+            // The checkpoint may be lost. Retention, however, can delete the batches of an open transaction.
+            let may_be_cleaned = self.may_be_compacted() && first >= self.log_start;
+            if !is_cleaned && !may_be_cleaned {
+                continue;
+            }
+            match self.remains_of(producer, first.max(self.log_start)..last.plus(1))? {
+                Remains::Nothing => self.producers.end_transaction(producer),
+                Remains::Unknown if is_cleaned && despite_damage => {
+                    self.producers.end_transaction(producer);
+                }
+                Remains::Unknown if is_cleaned => {
+                    let earlier = self.producers_unknown_from.unwrap_or(first);
+                    self.producers_unknown_from = Some(earlier.min(first));
+                }
+                Remains::Batches | Remains::Unknown => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn remains_of(&self, producer: ProducerId, offsets: Range<Offset>) -> io::Result<Remains> {
+        let mut remains = Remains::Nothing;
+        for (at, segment) in self.segments.iter().enumerate() {
+            if self.end_of(at) <= offsets.start || segment.base_offset() >= offsets.end {
+                continue;
+            }
+            let mut rest = offsets.clone();
+            while let Some(step) = segment.walk(&*self.storage, &self.epochs, &mut rest)? {
+                let WalkStep::Batches(batches) = step else {
+                    remains = Remains::Unknown;
+                    continue;
+                };
+                let mut headers = batches.iter().map(|batch| &batch.header);
+                if headers.any(|header| {
+                    header.producer_id == producer && offsets.contains(&header.last_offset())
+                }) {
+                    return Ok(Remains::Batches);
+                }
+            }
+        }
+        Ok(remains)
     }
 
     /// Transactions that ended below the high watermark become stable.

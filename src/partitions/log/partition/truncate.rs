@@ -3,7 +3,6 @@
 //! Later segments are deleted first, so a crash or an error leaves a valid log that is only partly truncated. Batches are never split. This module
 //! handles only the partition directory; `replica_store::cuts` handles the journal and the checkpoints.
 
-use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 
@@ -12,7 +11,7 @@ use crate::directory::checkpoint::{self, PartitionMetadata};
 use crate::producers::expiry_marker::{EXPIRY_MARKER, ExpiryMarker};
 use crate::producers::producer_recovery::{ProducerSnapshots, StagedSnapshot};
 use crate::producers::producer_state_manager::ProducerStateManager;
-use crate::segment::log_segment::{LogSegment, WalkStep};
+use crate::segment::log_segment::LogSegment;
 use dohle_base::disk::storage::{OpenMode, write_atomically};
 use dohle_base::types::Offset;
 
@@ -52,50 +51,8 @@ impl PartitionLog {
         // The journal's entries will be voided, so the file must have all remaining records.
         self.write_tail()?;
         self.read_back_journaled(true)?;
-        if let Some(first) = self.first_reopened_transaction(offset)? {
-            // The transaction must not count as one whose marker the cleaner has removed. Later snapshots may list such transactions, which only the
-            // cleaner checkpoint ends.
-            self.snapshot_offset = None;
-            // No replay can rebuild the snapshot at the first segment.
-            let last = first.max(self.first_base_offset());
-            ProducerSnapshots::find(&*self.storage, &self.dir)?.remove_beyond(last)?;
-            self.storage.sync_dir(&self.dir)?;
-            self.cleaning.on_truncated(first);
-        }
         self.irreversibly(offset, |log| log.remove_from(offset))?;
         Ok(true)
-    }
-
-    /// The first offset of the oldest transaction that the cleaner has passed, and whose marker a truncation would remove. That needs an unclean election.
-    fn first_reopened_transaction(&self, offset: Offset) -> io::Result<Option<Offset>> {
-        let cleaned = self.cleaning.cleaned_below();
-        if cleaned == Offset::ZERO {
-            return Ok(None);
-        }
-        let (mut ended, mut has_damage) = (HashSet::new(), false);
-        for segment in &self.segments {
-            let mut removed = offset..Offset(i64::MAX);
-            while let Some(step) = segment.walk(&*self.storage, &self.epochs, &mut removed)? {
-                let WalkStep::Batches(batches) = step else {
-                    has_damage = true;
-                    continue;
-                };
-                let markers = (batches.iter())
-                    .filter(|batch| batch.marker.is_some() && batch.header.base_offset >= offset);
-                ended.extend(markers.map(|batch| batch.header.producer_id));
-            }
-        }
-        if ended.is_empty() && !has_damage {
-            return Ok(None);
-        }
-        let mut open = self
-            .producers_before(offset)?
-            .open_transactions()
-            .into_iter();
-        let reopened = open.find(|(_, producer)| has_damage || ended.contains(producer));
-        Ok(reopened
-            .map(|(first, _)| first)
-            .filter(|first| *first < cleaned))
     }
 
     fn remove_from(&mut self, offset: Offset) -> io::Result<()> {
@@ -246,7 +203,6 @@ impl PartitionLog {
             .producers_unknown_from
             .filter(|from| *from < self.log_end);
         producers.unknown_from = producers.unknown_from.into_iter().chain(earlier).min();
-        self.set_replayed_producers(producers);
-        Ok(())
+        self.set_replayed_producers(producers)
     }
 }

@@ -241,12 +241,12 @@ impl Replayed {
         &mut self,
         (storage, dir): (&dyn Storage, &Path),
         base_offset: Offset,
-        (cleaned, log_start): (Offset, Offset),
+        log_start: Offset,
     ) -> io::Result<Vec<Arc<dyn File>>> {
         let mut files = Vec::new();
         if self.unknown_from.is_none() {
             self.state
-                .end_unmarked_transactions(cleaned.min(base_offset), log_start.min(base_offset));
+                .end_discarded_transactions(log_start.min(base_offset));
             let paths = producer_snapshot_paths(dir, base_offset);
             let written = write_snapshot(storage, &paths, &self.state);
             unless_full(
@@ -449,10 +449,13 @@ impl PartitionLog {
         if !despite_damage && ranges.any(|range| range.has_records() && range.end > from) {
             return Ok(());
         }
-        let mut producers = self.irreversibly(self.log_end, Self::reindex_transactions)?;
-        producers.unknown_from.take_if(|_| despite_damage);
-        self.set_replayed_producers(producers);
+        self.irreversibly(self.log_end, |log| {
+            let producers = log.reindex_transactions()?;
+            log.set_replayed_producers(producers)?;
+            log.end_compacted_transactions(despite_damage)
+        })?;
         self.manifest.is_stale = true;
+        self.producers_unknown_from.take_if(|_| despite_damage);
         Ok(())
     }
 
@@ -480,14 +483,13 @@ impl PartitionLog {
             .get(first)
             .map_or(newest, LogSegment::base_offset);
         let (mut producers, _) = sources.producers_at(&self.segments, base_offset)?;
-        let markers = (self.cleaning.cleaned_below(), self.log_start);
         for segment in self.segments.iter_mut().skip(first) {
             // Once retention has deleted the earlier segments, this snapshot is the only record of their producers.
             if segment.base_offset() > newest {
                 let files = producers.write_snapshot(
                     (&*self.storage, &self.dir),
                     segment.base_offset(),
-                    markers,
+                    self.log_start,
                 )?;
                 files.iter().try_for_each(|file| file.sync_data())?;
             }

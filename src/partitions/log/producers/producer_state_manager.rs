@@ -537,7 +537,12 @@ impl ProducerStateManager {
         self.ongoing.iter().map(|(at, id)| (*at, *id)).collect()
     }
 
-    /// Ends a transaction whose marker is damaged.
+    /// The last offset of the producer's last batch or marker.
+    pub(crate) fn last_offset(&self, id: ProducerId) -> Option<Offset> {
+        self.producer(id).map(|producer| producer.last_offset)
+    }
+
+    /// Ends a transaction whose marker is damaged or removed.
     pub(crate) fn end_transaction(&mut self, producer: ProducerId) {
         let entry = self.entry_mut(producer);
         if let Some(first) = entry.and_then(|entry| entry.current_txn_first_offset.take()) {
@@ -545,15 +550,11 @@ impl ProducerStateManager {
         }
     }
 
-    /// Ends the transactions that a snapshot lists as open, but whose markers a replay cannot find. The cleaner may have removed a marker below `cleaned`,
-    /// and it never passes an open transaction. A repair may have discarded one below the log start: see `expire_before_loss`.
-    pub(crate) fn end_unmarked_transactions(&mut self, cleaned: Offset, log_start: Offset) {
-        let offset = cleaned.max(log_start.min(self.expiry.offset));
+    /// Ends the transactions whose markers a repair may have discarded below the log start: see `expire_before_loss`.
+    pub(crate) fn end_discarded_transactions(&mut self, log_start: Offset) {
+        let offset = log_start.min(self.expiry.offset);
         for (_, id) in self.open_transactions() {
-            if self
-                .producer(id)
-                .is_some_and(|producer| producer.last_offset < offset)
-            {
+            if self.last_offset(id).is_some_and(|last| last < offset) {
                 self.end_transaction(id);
             }
         }

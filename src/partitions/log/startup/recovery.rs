@@ -153,8 +153,6 @@ fn open_files(
             .producers_at(&segments, log_end)
             .map(|(producers, at)| (producers, Some(at).filter(|at| *at == log_end)))?,
     };
-    // A node may hold far more logs than it may have open files.
-    segments.iter().for_each(LogSegment::close_file);
     segments.shrink_to_fit();
     let mut log = PartitionLog::new(LogParts {
         storage,
@@ -180,6 +178,10 @@ fn open_files(
     log.manifest.is_stale = is_manifest_stale;
     log.on_opened(!epochs_changed);
     log.retract_manifest_from(log_end)?;
+    log.cleaning.on_opened(open.cleaned_below.min(log_end));
+    log.end_compacted_transactions(false)?;
+    // A node may hold far more logs than it may have open files.
+    log.segments.iter().for_each(LogSegment::close_file);
     Ok((log, open.log_start))
 }
 

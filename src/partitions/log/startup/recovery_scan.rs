@@ -113,11 +113,10 @@ impl Recovery<'_> {
                 break;
             }
             if at > first {
-                let markers = (self.open.cleaned_below, self.open.log_start);
                 snapshots.extend(self.producers.write_snapshot(
                     (self.storage, self.dir),
                     base_offset,
-                    markers,
+                    self.open.log_start,
                 )?);
             }
             let is_whole = self.recover(segment, next_base)?;

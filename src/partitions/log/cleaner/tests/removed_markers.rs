@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use crate::cleaner::clean::tests::cleaner;
+use crate::integrity::manifest_file::MANIFEST;
 use crate::integrity::verify::now;
 use crate::test_log::{DIR, all_batches, append, clean, config, flush, log, open_log};
 use crate::test_txn::{txn_batch, txn_marker};
@@ -164,11 +165,67 @@ fn a_truncation_keeps_the_snapshot_at_the_log_start() {
     drop(log.delete_old_segments(Offset(6), TimestampMs(1)).unwrap());
     flush(&mut log);
     log.set_cleaner_checkpoint(Some(Offset(6)));
-    let before = log.producers_before(Offset(5)).unwrap();
-    assert_eq!(before.len(), 2);
     log.truncate_to(Offset(5)).unwrap();
-    assert_eq!(
-        (log.producers().len(), log.producers().open_transactions()),
-        (before.len(), before.open_transactions())
-    );
+    assert_eq!(log.producers().len(), 2);
+    // No batch of the reopened transaction remains.
+    assert_eq!(log.first_unstable_offset(), None);
+}
+
+/// The stored cleaner checkpoint is corrected only after the truncation, so a crash can leave any earlier value.
+#[test]
+fn a_reopened_transaction_stays_open_whatever_the_cleaner_checkpoint_says() {
+    // The transaction's records are at offset 0, and its marker is at offset 3.
+    for (checkpoint, end, rolls) in (0..5).flat_map(|checkpoint| {
+        (1..4).flat_map(move |end| [false, true].map(|rolls| (checkpoint, end, rolls)))
+    }) {
+        let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+        let mut log = log(&storage, config());
+        append(&mut log, &txn_batch(7, 0, 1));
+        for key in [b"a", b"b"] {
+            if rolls {
+                log.roll().unwrap();
+            }
+            put(&mut log, key, 1);
+        }
+        mark(&mut log, 7, true);
+        flush(&mut log);
+        log.set_cleaner_checkpoint(Some(Offset(checkpoint)));
+        log.truncate_to(Offset(end)).unwrap();
+        for is_clean in [false, false, true] {
+            if is_clean {
+                flush(&mut log);
+                log.close_clean().unwrap();
+            }
+            let state = OpenLog {
+                cleaned_below: Offset(checkpoint),
+                ..open_log(config(), is_clean, 0)
+            };
+            log = open(Arc::clone(&storage), Path::new(DIR), state, &|_| {}).unwrap();
+            log.set_cleaner_checkpoint(Some(Offset(checkpoint)));
+            let case = format!("checkpoint {checkpoint}, end {end}, rolls {rolls}");
+            assert_eq!(log.first_unstable_offset(), Some(Offset::ZERO), "{case}");
+        }
+        mark(&mut log, 7, false);
+        let aborted = log.collect_aborted(Offset::ZERO, log.log_end_offset());
+        assert_eq!(aborted.unwrap().len(), 1);
+    }
+}
+
+#[test]
+fn a_recovery_below_the_cleaner_checkpoint_indexes_an_abort_in_the_next_segment() {
+    let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+    let mut log = log(&storage, config());
+    append(&mut log, &txn_batch(7, 0, 1));
+    log.roll().unwrap();
+    mark(&mut log, 7, false);
+    flush(&mut log);
+    let (end, before) = (Offset(2), log.collect_aborted(Offset::ZERO, Offset(2)));
+    storage.remove_file(&Path::new(DIR).join(MANIFEST)).unwrap();
+    let state = OpenLog {
+        cleaned_below: end,
+        ..open_log(config(), false, 0)
+    };
+    let log = open(storage, Path::new(DIR), state, &|_| {}).unwrap();
+    let after = log.collect_aborted(Offset::ZERO, end).unwrap();
+    assert_eq!((after.len(), after), (1, before.unwrap()));
 }
