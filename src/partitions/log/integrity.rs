@@ -13,12 +13,14 @@
 
 pub(crate) mod blocks;
 mod compacted;
+mod coverage;
 mod damage;
 pub(crate) mod lost_range;
 pub(crate) mod manifest;
 pub(crate) mod manifest_additions;
 pub(crate) mod manifest_file;
 pub(crate) mod offline;
+mod pruning;
 mod read_back;
 mod repair;
 mod repair_source;

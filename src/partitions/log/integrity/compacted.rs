@@ -3,7 +3,7 @@
 //! * The source may be *behind*: it still has records that the local cleaner has removed. The cleaner would not remove them again, and their tombstones may
 //!   have expired here. So the source's log is read up to the local compaction point, and superseded records are omitted.
 //! * The source may be *ahead*: it has removed tombstones and markers from the damaged range, and this log still has the records that they
-//!   refer to. So the earlier records that the source lacks are removed here too, oldest first, and before the repaired segment is swapped in.
+//!   refer to. So the earlier records that the source lacks are removed here too, oldest first, and before the repaired segment is swapped in: see `pruning` and `coverage`.
 //!
 //! Both rely on the cleaner's order: it removes a record before it removes that record's tombstone or marker. Neither is needed if a replica has the exact
 //! batches that the block's checksum describes.
@@ -13,11 +13,14 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
-use dohle_base::types::{NodeId, Offset, ProducerId, TimestampMs};
+use dohle_base::types::{NodeId, Offset, ProducerId};
 use dohle_protocol::record_batch::BatchHeader;
 use siphasher::sip128::SipHasher13;
 
-use super::repair_source::ReplicaSource;
+use super::blocks::{Block, Point};
+use super::coverage::Coverage;
+use super::pruning::Pruner;
+use super::repair_source::{Offer, ReplicaSource, Replicas};
 use super::replica_reader::{ReadOutcome, ReplicaReader};
 use super::scan::Depth;
 use super::stored::{Part, StoredSegment, walk_log};
@@ -46,6 +49,7 @@ fn lease_keys() -> Lease {
 #[derive(Debug)]
 pub(super) struct CompactedLog {
     pub segments: Vec<StoredSegment>,
+    pub log_start: Offset,
     pub checkpoint: Offset,
     /// False if `cleanup.policy` has changed since the compaction. Newer records then do not supersede each other.
     pub is_still_compacted: bool,
@@ -53,6 +57,13 @@ pub(super) struct CompactedLog {
     pub last_batches: HashSet<Offset>,
     /// A replay has crossed the damage, so any batch in it may be its producer's last.
     pub are_producers_unknown: bool,
+}
+
+impl CompactedLog {
+    /// The entries of the intact transaction indexes that overlap the repaired segment.
+    pub fn listed_aborts(&self) -> impl Iterator<Item = &AbortedTxn> {
+        (self.segments.iter()).flat_map(|segment| segment.aborted.iter().flatten())
+    }
 }
 
 /// How far the local log is compacted, from the damaged segment on.
@@ -120,7 +131,6 @@ struct OpenTransaction {
 /// The records of one replica, within a range of offsets, that the local cleaner would have removed.
 #[derive(Debug)]
 struct Obsolete {
-    replica: NodeId,
     offsets: Range<Offset>,
     hasher: SipHasher13,
     /// For each key of the range, its last committed record below `Progress::until`.
@@ -130,10 +140,12 @@ struct Obsolete {
     /// Batches whose marker the local cleaner has already removed. All of their records except tombstones are superseded.
     unmarked: HashSet<Offset>,
     open: HashMap<ProducerId, OpenTransaction>,
-    /// The producers whose transaction may have ended in a range that both replicas lack. Its batches are kept.
-    undecided: HashSet<ProducerId>,
-    /// The local cleaner may have removed the marker of such a transaction, so its batches can be neither kept nor omitted.
-    is_ambiguous: bool,
+    /// The batches of the transactions that may have ended in a range that both replicas lack. They are kept.
+    undecided: HashMap<ProducerId, Vec<Offset>>,
+    /// The local cleaner may have removed the markers of these batches, so they can be neither kept nor omitted.
+    ambiguous: HashSet<Offset>,
+    /// The end of the last range that the replica lacks. The local cleaner may have removed tombstones from that range.
+    incomplete_until: Offset,
 }
 
 impl Obsolete {
@@ -142,10 +154,10 @@ impl Obsolete {
         if header.is_control() {
             let marker = marker_of(header, batch).map_err(invalid)?;
             let ended = self.open.remove(&header.producer_id).unwrap_or_default();
-            let was_undecided = self.undecided.remove(&header.producer_id);
+            let undecided = self.undecided.remove(&header.producer_id);
             if local.has_removed_marker(offset) {
                 self.unmarked.extend(&ended.batches);
-                self.is_ambiguous |= was_undecided;
+                self.ambiguous.extend(undecided.into_iter().flatten());
             }
             match marker.is_some_and(|marker| marker.committed) {
                 true => self.commit(ended.records),
@@ -183,15 +195,19 @@ impl Obsolete {
 
     /// The range may hide markers. An open transaction must not take the outcome of its producer's next one.
     fn on_missing_range(&mut self) {
-        let open = self.open.drain().filter(|(_, txn)| !txn.batches.is_empty());
-        self.undecided.extend(open.map(|(producer, _)| producer));
+        for (producer, txn) in self.open.drain() {
+            let batches = self.undecided.entry(producer).or_default();
+            batches.extend(txn.batches);
+        }
     }
 
     /// The local cleaner may have removed a marker from a range that the replica lacks.
     fn on_local_gap(&mut self, gap: Range<Offset>) {
         if !gap.is_empty() {
             self.on_missing_range();
-            self.is_ambiguous |= !self.undecided.is_empty();
+            let undecided = self.undecided.drain();
+            self.ambiguous
+                .extend(undecided.flat_map(|(_, batches)| batches));
         }
     }
 
@@ -215,7 +231,9 @@ impl Obsolete {
         }
         let is_aborted = self.aborted.contains(&header.base_offset);
         let is_unmarked = self.unmarked.contains(&header.base_offset);
-        let rewritten = match is_aborted && header.records_count > 0 {
+        // The records that supersede those of an unmarked batch may be in a range that the replica lacks.
+        let is_removed = is_aborted || is_unmarked && header.base_offset < self.incomplete_until;
+        let rewritten = match is_removed && header.records_count > 0 {
             true => without_records(&header).map(Some),
             false => retain_records(&header, &batch, |record| {
                 let key = record.key.map(|key| self.hasher.hash(key).as_u128());
@@ -234,6 +252,27 @@ impl Obsolete {
     }
 }
 
+/// The batches that one replica has for a damaged range.
+#[derive(Debug)]
+struct Candidate {
+    replica: NodeId,
+    batches: Vec<Bytes>,
+    offsets: Range<Offset>,
+    /// The batches are exactly as large as the damaged bytes, so both cleaners have kept the same batches there.
+    has_same_size: bool,
+}
+
+/// Why a replica's batches are not used.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Refusal {
+    /// The replica lacks another range, without which its batches could change a key or the outcome of a transaction.
+    Damaged,
+    /// The replica has deleted the first batches of a transaction, or its log has changed during the repair.
+    NotNow,
+    /// The replica does not respond, or its log is too short. Unlike the other reasons, this applies to all ranges.
+    Unreachable,
+}
+
 /// Fits other replicas' batches into one segment of a compacted log during its repair.
 pub(super) struct Splice<'a> {
     log: &'a CompactedLog,
@@ -242,11 +281,14 @@ pub(super) struct Splice<'a> {
     /// From the segment's start to the end of its last known damage.
     span: Range<Offset>,
     progress: Option<Progress>,
-    obsolete: Option<Obsolete>,
-    /// The replicas that have compacted further than this log, as gaps in their batches show. The value is the end offset of the last such batches.
+    obsolete: HashMap<NodeId, Obsolete>,
+    coverage: HashMap<NodeId, Coverage>,
+    /// The replicas that may have compacted further than this log, as gaps in their batches show. The value is the end offset of the last such batches.
     ahead: BTreeMap<NodeId, Offset>,
     /// Pruning has started, so `ahead` can no longer grow.
     has_pruned: bool,
+    /// The last range that only damaged sources could supply. Without it, every salvaged batch would cost a fetch.
+    blocked: Range<Offset>,
 }
 
 impl<'a> Splice<'a> {
@@ -262,21 +304,84 @@ impl<'a> Splice<'a> {
             epochs,
             span,
             progress: None,
-            obsolete: None,
+            obsolete: HashMap::new(),
+            coverage: HashMap::new(),
             ahead: BTreeMap::new(),
             has_pruned: false,
+            blocked: Offset::ZERO..Offset::ZERO,
         }
     }
 
-    /// Adapts the batches that `replica` has at `offsets` to this log's state of compaction. Returns the batches to write, and the offset up to which
-    /// they are complete. Returns `None` if this replica cannot be used now.
-    pub(crate) fn adapt(
+    /// Like `Replicas::fetch`, with batches that fit this log's compaction. `from` is within the damaged block.
+    pub fn fetch(
         &mut self,
-        replica: NodeId,
-        batches: Vec<Bytes>,
-        offsets: Range<Offset>,
-    ) -> io::Result<Option<(Vec<Bytes>, Offset)>> {
-        let headers = batches.iter().map(|batch| BatchHeader::parse(batch));
+        replicas: &mut Replicas<'_>,
+        from: Offset,
+        (start, block): (Point, Block),
+    ) -> io::Result<Offer> {
+        let (wanted, end) = (from.max(self.log.log_start), block.end.offset);
+        if self.blocked.contains(&wanted) {
+            return Ok(Offer::local_until(self.blocked.end));
+        }
+        let mut refused = BTreeMap::new();
+        let mut is_last_resort = false;
+        loop {
+            let offer = match replicas.fetch(from, wanted, end, block.is_suspected_gap(start)) {
+                Offer::Batches(replica, batches, reached) => {
+                    let size: usize = batches.iter().map(Bytes::len).sum();
+                    let candidate = Candidate {
+                        replica,
+                        batches,
+                        offsets: wanted..reached,
+                        has_same_size: (wanted, reached) == (start.offset, end)
+                            && size == (block.end.position - start.position) as usize,
+                    };
+                    match self.adapt(candidate, replicas.aborted, is_last_resort)? {
+                        Ok((batches, reached)) => Offer::Batches(replica, batches, reached),
+                        Err(refusal) => {
+                            refused.insert(replica, refusal);
+                            replicas.shortfall.unreachable.insert(replica);
+                            continue;
+                        }
+                    }
+                }
+                offer => offer,
+            };
+            refused.retain(|_, why| *why != Refusal::Unreachable);
+            (replicas.shortfall.unreachable).retain(|replica| !refused.contains_key(replica));
+            if matches!(offer, Offer::Batches(..)) {
+                return Ok(offer);
+            }
+            let damaged = refused.iter().filter(|(_, why)| **why == Refusal::Damaged);
+            let damaged: Vec<NodeId> = damaged.map(|(replica, _)| *replica).collect();
+            if !damaged.is_empty() && !is_last_resort {
+                refused.clear();
+                is_last_resort = true;
+                continue;
+            }
+            replicas.unusable.extend(refused.keys());
+            replicas.shortfall.equally_damaged.extend(&damaged);
+            return Ok(match offer {
+                // The damaged source may need the intact local batches for its own repair.
+                Offer::Nothing { until, .. } if !damaged.is_empty() => {
+                    self.blocked = wanted..until;
+                    Offer::local_until(until)
+                }
+                offer => offer,
+            });
+        }
+    }
+
+    /// Adapts a replica's batches to this log's state of compaction. Returns the batches to write, and the offset up to which they are complete.
+    /// A replica that is damaged elsewhere is only the last resort, because its batches can bring back a deleted key.
+    fn adapt(
+        &mut self,
+        candidate: Candidate,
+        all_aborted: Option<&[AbortedTxn]>,
+        is_last_resort: bool,
+    ) -> io::Result<Result<(Vec<Bytes>, Offset), Refusal>> {
+        let (replica, offsets) = (candidate.replica, &candidate.offsets);
+        let headers = (candidate.batches.iter()).map(|batch| BatchHeader::parse(batch));
         let headers: Vec<_> = headers.collect::<Result<_, _>>().map_err(invalid)?;
         let records: i64 = headers
             .iter()
@@ -287,37 +392,61 @@ impl<'a> Splice<'a> {
             .map_or(offsets.start, |batch_header| batch_header.base_offset);
         let has_gaps = records < offsets.end.0 - first.min(offsets.start).0;
         let is_uncovered = has_gaps && self.ahead.get(&replica) < Some(&offsets.end);
-        if is_uncovered && self.has_pruned || !self.find_obsolete(replica, &offsets)? {
-            return Ok(None);
+        if has_gaps && !self.coverage.contains_key(&replica) {
+            let reader = ReplicaReader::new(self.source, replica, self.epochs);
+            let Some(coverage) = Coverage::of(reader, self.log, self.span.end)? else {
+                return Ok(Err(Refusal::Unreachable));
+            };
+            self.coverage.insert(replica, coverage);
+        }
+        let is_known = self.find_obsolete(replica, offsets)?;
+        let Some(obsolete) = self.obsolete.get(&replica).filter(|_| is_known) else {
+            return Ok(Err(Refusal::Unreachable));
+        };
+        let mut is_complete = offsets.start >= obsolete.incomplete_until;
+        let mut endangers_outcome =
+            (headers.iter()).any(|header| obsolete.ambiguous.contains(&header.base_offset));
+        if let Some(coverage) = self.coverage.get_mut(&replica) {
+            for (header, batch) in headers.iter().zip(&candidate.batches) {
+                if let Some(marker) = marker_of(header, batch).map_err(invalid)? {
+                    coverage.on_marker(header, marker.committed);
+                }
+            }
+            is_complete &= !has_gaps || offsets.start < coverage.intact_until;
+            endangers_outcome |= (gaps_between(&headers, offsets).iter())
+                .any(|gap| coverage.endangers_outcome(gap, self.log, all_aborted));
+        }
+        endangers_outcome &= !candidate.has_same_size;
+        if !is_complete && (endangers_outcome || !is_last_resort) {
+            return Ok(Err(Refusal::Damaged));
+        }
+        if endangers_outcome || is_uncovered && self.has_pruned {
+            return Ok(Err(Refusal::NotNow));
         }
         if is_uncovered {
             self.ahead.insert(replica, offsets.end);
         }
-        let Some(obsolete) = &self.obsolete else {
-            return Ok(None);
-        };
         let (mut kept, end) = (Vec::new(), offsets.end.min(obsolete.offsets.end));
-        for (header, batch) in headers.iter().zip(batches) {
+        for (header, batch) in headers.iter().zip(candidate.batches) {
             if header.base_offset < end {
                 kept.extend(obsolete.filter(batch, self.log)?);
             }
         }
-        Ok(Some((kept, end)))
+        Ok(Ok((kept, end)))
     }
 
     /// Extends `obsolete` to cover the start of `offsets`. Returns false if the replica is unreachable, or lacks records that are needed to do so.
     fn find_obsolete(&mut self, replica: NodeId, offsets: &Range<Offset>) -> io::Result<bool> {
-        let covers =
-            |known: &Obsolete| known.replica == replica && known.offsets.contains(&offsets.start);
-        if self.obsolete.as_ref().is_some_and(covers) {
+        let known = self.obsolete.get(&replica);
+        if known.is_some_and(|known| known.offsets.contains(&offsets.start)) {
             return Ok(true);
         }
+        self.obsolete.remove(&replica);
         let local = match &mut self.progress {
             Some(progress) => &*progress,
             none => none.insert(Progress::of(self.log, self.span.start)?),
         };
         let mut obsolete = Obsolete {
-            replica,
             offsets: offsets.start..offsets.end.max(self.span.end),
             hasher: SipHasher13::new_with_keys(rand::random(), rand::random()),
             latest: HashMap::new(),
@@ -325,8 +454,9 @@ impl<'a> Splice<'a> {
             aborted: HashSet::new(),
             unmarked: HashSet::new(),
             open: HashMap::new(),
-            undecided: HashSet::new(),
-            is_ambiguous: false,
+            undecided: HashMap::new(),
+            ambiguous: HashSet::new(),
+            incomplete_until: offsets.start,
         };
         let mut reader = ReplicaReader::new(self.source, replica, self.epochs);
         let mut next = offsets.start;
@@ -361,13 +491,14 @@ impl<'a> Splice<'a> {
                         },
                     )?;
                     obsolete.on_local_gap(covered..until);
+                    obsolete.incomplete_until = until;
                     until
                 }
                 ReadOutcome::End | ReadOutcome::Unreachable => return Ok(false),
             };
         }
-        self.obsolete = Some(obsolete).filter(|obsolete| !obsolete.is_ambiguous);
-        Ok(self.obsolete.is_some())
+        self.obsolete.insert(replica, obsolete);
+        Ok(true)
     }
 
     /// Call after `adapt` has seen all batches once. Each pruner makes one pass through the log.
@@ -377,85 +508,20 @@ impl<'a> Splice<'a> {
             let reader = ReplicaReader::new(self.source, *replica, self.epochs);
             (reader, *until)
         });
-        let aborted =
-            (self.log.segments.iter()).flat_map(|segment| segment.aborted.iter().flatten());
-        let aborted = aborted.filter(|txn| self.span.contains(&txn.last_offset));
-        Pruner {
-            aborted: aborted.copied().collect(),
-            last_batches: Some(&self.log.last_batches),
-            readers: readers.collect(),
-            unreachable: None,
-        }
+        Pruner::new(readers.collect(), self.log, &self.span)
     }
 }
 
-/// Removes the local records that a source has compacted away.
-#[derive(Default)]
-pub(super) struct Pruner<'a> {
-    readers: Vec<(ReplicaReader<'a>, Offset)>,
-    /// The aborted transactions whose markers the repair may drop.
-    aborted: Vec<AbortedTxn>,
-    last_batches: Option<&'a HashSet<Offset>>,
-    /// The unreachable replica, if that caused the error that `prune` returned.
-    pub unreachable: Option<NodeId>,
-}
-
-impl Pruner<'_> {
-    pub fn is_idle(&self) -> bool {
-        self.readers.is_empty()
-    }
-
-    /// Returns the batch without the records that the source has removed: `None` if the batch is unchanged, and an empty result if it is removed
-    /// entirely. Markers are kept, because the transaction index refers to them.
-    pub fn prune(&mut self, batch: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let mut pruned: Option<Vec<u8>> = None;
-        for (reader, until) in &mut self.readers {
-            let batch = pruned.as_deref().unwrap_or(batch);
-            let ours = BatchHeader::parse(batch).map_err(invalid)?;
-            if ours.is_control() || ours.base_offset >= *until {
-                continue;
-            }
-            let (theirs, bytes) = match reader.seek(ours.base_offset) {
-                ReadOutcome::Batch(header, bytes) => (header, bytes),
-                ReadOutcome::Unknown(_) | ReadOutcome::End => {
-                    let is_aborted = self.aborted.iter().any(|txn| {
-                        txn.producer_id == ours.producer_id
-                            && txn.last_offset < *until
-                            && (txn.first_offset..txn.last_offset).contains(&ours.base_offset)
-                    });
-                    // Without its marker, an aborted batch would become visible. The source keeps the marker of a producer's last batch.
-                    let is_last =
-                        (self.last_batches).is_some_and(|last| last.contains(&ours.last_offset()));
-                    if is_aborted && ours.is_transactional() && !is_last {
-                        return Ok(Some(Vec::new()));
-                    }
-                    continue;
-                }
-                ReadOutcome::Unreachable => {
-                    self.unreachable = Some(reader.replica);
-                    return Err(io::ErrorKind::ConnectionAborted.into());
-                }
-            };
-            if theirs.base_offset > ours.last_offset() {
-                return Ok(Some(Vec::new()));
-            }
-            // An empty batch that was written by `dohle log skip` does not show that compaction removed the records.
-            let is_same_batch = theirs.base_offset == ours.base_offset
-                && theirs.last_offset() == ours.last_offset()
-                && (theirs.records_count > 0 || theirs.max_timestamp != TimestampMs::NONE);
-            if theirs.crc == ours.crc || !is_same_batch {
-                continue;
-            }
-            let mut offsets = HashSet::new();
-            retain_records(&theirs, &bytes, |record| offsets.insert(record.offset))
-                .map_err(invalid)?;
-            if usize::try_from(theirs.records_count) == Ok(offsets.len()) {
-                let rewritten = retain_records(&ours, batch, |log_record| {
-                    offsets.contains(&log_record.offset)
-                });
-                pruned = rewritten.map_err(invalid)?.or(pruned);
-            }
+/// The parts of `offsets` that may have had a transaction marker: those without a batch, and empty control batches.
+fn gaps_between(headers: &[BatchHeader], offsets: &Range<Offset>) -> Vec<Range<Offset>> {
+    let (mut gaps, mut next) = (Vec::new(), offsets.start);
+    for header in headers {
+        if !header.is_control() || header.records_count > 0 {
+            gaps.push(next..header.base_offset);
+            next = header.next_offset();
         }
-        Ok(pruned)
     }
+    gaps.push(next..offsets.end);
+    gaps.retain(|gap| !gap.is_empty());
+    gaps
 }

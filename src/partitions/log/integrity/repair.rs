@@ -3,7 +3,7 @@
 //! The new segment is swapped in like a compacted one, and a repair reserves the log as the cleaner does: retention waits for the repair, and a
 //! truncation or a move cancels it. The copy runs without the partition's lock. A range that cannot be refilled keeps its bytes and stays damaged.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,8 +11,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::blocks::{Block, BlockState, Point, add_to_checksum};
-use super::compacted::{CompactedLog, Pruner, Splice};
+use super::compacted::{CompactedLog, Splice};
 use super::lost_range::LostRange;
+use super::pruning::Pruner;
 use super::repair_source::{Offer, ReplicaSource, Replicas, correct_marker, relabel, salvage};
 use super::repair_target::Target;
 use super::scan::{Depth, FoundBatch};
@@ -185,6 +186,7 @@ impl PartitionLog {
             .chain(committed.filter_map(|last| last.last_data_offset));
         Ok(CompactedLog {
             segments,
+            log_start: self.log_start,
             checkpoint: self.cleaner_checkpoint().unwrap_or(Offset::ZERO),
             is_still_compacted: self.config.cleanup_policy.compact,
             last_batches: last.chain([self.log_end.plus(-1)]).collect(),
@@ -252,6 +254,7 @@ impl RepairPlan {
                 first_undecided: self.first_undecided,
                 high_watermark: self.high_watermark,
                 shortfall: Shortfall::default(),
+                unusable: BTreeSet::new(),
                 unused: HashMap::new(),
             },
         };
@@ -280,7 +283,9 @@ impl RepairPlan {
                 (Err(error), None) => return Err(error),
             }
         }
-        repaired.shortfall = (!is_sound).then_some(refill.replicas.shortfall);
+        let mut shortfall = refill.replicas.shortfall;
+        shortfall.unreachable.extend(refill.replicas.unusable);
+        repaired.shortfall = (!is_sound).then_some(shortfall);
         Ok(repaired)
     }
 
@@ -456,7 +461,7 @@ impl<'a> Refill<'a> {
     fn can_index(&self, has_damage: bool) -> bool {
         self.plan.segment.aborted.is_some()
             || !has_damage
-            || self.replicas.shortfall.unreachable.is_empty()
+            || self.replicas.shortfall.unreachable.is_empty() && self.replicas.unusable.is_empty()
     }
 
     /// Does a dry run of the repair of a compacted log, to learn which sources have compacted further than this log.
@@ -513,23 +518,13 @@ impl<'a> Refill<'a> {
         })
     }
 
-    /// Like `Replicas::fetch`, with batches that fit this log's compaction.
     fn fetch(&mut self, from: Offset, start: Point, block: Block) -> io::Result<Offer> {
-        let (wanted, end) = (from.max(self.plan.log_start), block.end.offset);
-        loop {
-            let is_suspected = block.is_suspected_gap(start);
-            let offer = self.replicas.fetch(from, wanted, end, is_suspected);
-            let Some(splice) = &mut self.splice else {
-                return Ok(offer);
-            };
-            let Offer::Batches(replica, batches, reached) = offer else {
-                return Ok(offer);
-            };
-            if let Some((batches, reached)) = splice.adapt(replica, batches, wanted..reached)? {
-                return Ok(Offer::Batches(replica, batches, reached));
-            }
-            self.replicas.shortfall.unreachable.insert(replica);
+        if let Some(splice) = &mut self.splice {
+            return splice.fetch(&mut self.replicas, from, (start, block));
         }
+        let (wanted, end) = (from.max(self.plan.log_start), block.end.offset);
+        let is_suspected = block.is_suspected_gap(start);
+        Ok(self.replicas.fetch(from, wanted, end, is_suspected))
     }
 
     /// The backup may end within the block. The remaining batches then come from the local bytes.

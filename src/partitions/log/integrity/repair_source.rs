@@ -3,7 +3,7 @@
 //! A batch from another replica is accepted only if its leader epoch is the one that this log has recorded for its offset. Two batches with the same
 //! epoch and offset are the same batch, whether or not the other replica is in sync.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 
 use bytes::Bytes;
@@ -93,6 +93,17 @@ pub(super) enum Offer {
     },
 }
 
+impl Offer {
+    /// Only the local bytes can supply batches below `until`.
+    pub fn local_until(until: Offset) -> Self {
+        Self::Nothing {
+            until,
+            is_gap: false,
+            is_final: true,
+        }
+    }
+}
+
 pub(super) struct Replicas<'a> {
     pub source: &'a dyn ReplicaSource,
     pub epochs: &'a LeaderEpochCache,
@@ -103,6 +114,8 @@ pub(super) struct Replicas<'a> {
     pub first_undecided: Option<Offset>,
     pub high_watermark: Offset,
     pub shortfall: Shortfall,
+    /// The replicas whose batches for some range do not fit this log's compaction yet. The repair waits for them, as for unreachable ones.
+    pub unusable: BTreeSet<NodeId>,
     /// The rest of each replica's last response, and the offset from which it is complete.
     pub unused: HashMap<NodeId, (Offset, Bytes)>,
 }

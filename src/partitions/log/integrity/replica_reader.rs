@@ -44,6 +44,15 @@ impl<'a> ReplicaReader<'a> {
         }
     }
 
+    /// The replica's log start offset, or `local` if that is higher. `None` if the replica is unreachable.
+    pub fn log_start(&self, local: Offset) -> Option<Offset> {
+        match self.source.read_records(self.replica, local) {
+            ReplicaAnswer::Deleted { log_start } => Some(log_start.max(local)),
+            ReplicaAnswer::Unreachable => None,
+            _ => Some(local),
+        }
+    }
+
     pub fn seek(&mut self, offset: Offset) -> ReadOutcome {
         let is_passed = |(header, _): &mut (BatchHeader, Bytes)| header.next_offset() <= offset;
         while self.batches.pop_front_if(is_passed).is_some() {}

@@ -1,5 +1,6 @@
 //! Damages every file of a log in many ways, and checks what is read before and after a repair.
 
+mod compacted_pairs;
 mod compaction;
 mod producers;
 mod transactions;
@@ -144,6 +145,10 @@ impl ReplicaSource for Others<'_> {
         let Some(log) = self.0[replica.0 as usize] else {
             return ReplicaAnswer::Unreachable;
         };
+        let log_start = log.log_start_offset();
+        if offset < log_start {
+            return ReplicaAnswer::Deleted { log_start };
+        }
         match read(log, offset.0, 700) {
             // A broker responds with KAFKA_STORAGE_ERROR.
             Err(range) if !range.has_records() => ReplicaAnswer::Unreachable,

@@ -9,7 +9,7 @@ use dohle_protocol::record_batch::Records;
 
 const DAY_MS: i64 = 86_400_000;
 
-type Table = BTreeMap<Vec<u8>, Vec<u8>>;
+pub(super) type Table = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn compacted() -> LogConfig {
     let mut config = LogConfig {
@@ -20,7 +20,7 @@ fn compacted() -> LogConfig {
     config
 }
 
-fn reopened(storage: Arc<dyn Storage>) -> PartitionLog {
+pub(super) fn reopened(storage: Arc<dyn Storage>) -> PartitionLog {
     open(
         storage,
         Path::new(DIR),
@@ -78,7 +78,7 @@ fn apply(table: &mut Table, key: &[u8], value: Option<&[u8]>) {
 }
 
 /// Compacts the log. Tombstones and markers that an earlier call has already seen are removed as expired.
-fn compact(log: &mut PartitionLog, day: i64) {
+pub(super) fn compact(log: &mut PartitionLog, day: i64) {
     let end = log.log_end_offset().0;
     let mut cleaner = Cleaner::new(1 << 16, 0.9, 4096);
     if let Some(result) = clean(log, &mut cleaner, end, day * 2 * DAY_MS) {
@@ -86,7 +86,7 @@ fn compact(log: &mut PartitionLog, day: i64) {
     }
 }
 
-fn table_of(log: &PartitionLog) -> Table {
+pub(super) fn table_of(log: &PartitionLog) -> Table {
     let mut table = Table::new();
     for batch in committed(log) {
         for record in Records::new(&batch, 1 << 20).unwrap().iter() {
