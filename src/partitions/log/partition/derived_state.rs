@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use super::partition_log::PartitionLog;
 use crate::producers::producer_recovery::Replayed;
-use crate::segment::log_segment::WalkStep;
+use crate::segment::log_segment::{LogSegment, WalkStep};
 use dohle_base::types::{Offset, ProducerId};
 
 /// What a log still has of a transaction's batches.
@@ -51,11 +51,14 @@ impl PartitionLog {
     /// all batches of its transaction, so a transaction that still has a batch is open. The cleaner checkpoint alone cannot show this, because an
     /// unclean election can truncate the marker of a transaction that the cleaner has passed. With `despite_damage`, it decides where damage hides the batches.
     pub(crate) fn end_compacted_transactions(&mut self, despite_damage: bool) -> io::Result<()> {
+        let active = self.segments.last().map(LogSegment::base_offset);
         for (first, producer) in self.producers.open_transactions() {
             let last = self.producers.last_offset(producer).unwrap_or(first);
             let is_cleaned = last < self.cleaning.cleaned_below();
-            // The checkpoint may be lost. Retention, however, can delete the batches of an open transaction.
-            let may_be_cleaned = self.may_be_compacted() && first >= self.log_start;
+            // The checkpoint may be lost. Retention, however, can delete the batches of an open transaction, and the cleaner skips the active segment.
+            let may_be_cleaned = self.may_be_compacted()
+                && first >= self.log_start
+                && active.is_some_and(|active| last < active);
             if !is_cleaned && !may_be_cleaned {
                 continue;
             }

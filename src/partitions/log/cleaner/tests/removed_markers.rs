@@ -9,6 +9,7 @@ use crate::integrity::verify::now;
 use crate::test_log::{DIR, all_batches, append, clean, config, flush, log, open_log};
 use crate::test_txn::{txn_batch, txn_marker};
 use crate::{OpenLog, PartitionLog, open};
+use dohle_base::disk::fault::{FaultStorage, Op};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::Storage;
 use dohle_base::types::{
@@ -228,4 +229,28 @@ fn a_recovery_below_the_cleaner_checkpoint_indexes_an_abort_in_the_next_segment(
     let log = open(storage, Path::new(DIR), state, &|_| {}).unwrap();
     let after = log.collect_aborted(Offset::ZERO, end).unwrap();
     assert_eq!((after.len(), after), (1, before.unwrap()));
+}
+
+#[test]
+fn open_transactions_in_the_active_segment_add_no_reads_to_a_start() {
+    let segment_reads = |compact: bool| {
+        let disk = Arc::new(FaultStorage::new(Arc::new(MemStorage::default())));
+        let storage: Arc<dyn Storage> = Arc::<FaultStorage>::clone(&disk);
+        let mut config = config();
+        config.cleanup_policy.compact = compact;
+        let mut log = log(&storage, config.clone());
+        for producer in 0..3 {
+            append(&mut log, &txn_batch(producer, 0, 1));
+        }
+        flush(&mut log);
+        drop((log, disk.take_calls()));
+        let log = open(storage, Path::new(DIR), open_log(config, false, 0), &|_| {}).unwrap();
+        assert_eq!(log.producers().open_transactions().len(), 3);
+        let calls = disk.take_calls().into_iter();
+        calls
+            .filter(|(op, path)| *op == Op::Read && path.extension() == Some("log".as_ref()))
+            .count()
+    };
+    assert_ne!(segment_reads(false), 0);
+    assert_eq!(segment_reads(true), segment_reads(false));
 }
