@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use super::restore::wait_for_backup;
 use super::{OnBroker, Test};
 use crate::broker::Broker;
-use crate::object_stores::Store;
+use crate::object_stores::{S3_NEEDS, Store};
 use crate::spoken;
 
 const RECORDS: usize = 5;
@@ -51,7 +51,10 @@ pub fn listed() -> Vec<Test> {
     ];
     let test = |(name, scenario)| Test::new(format!("topic_restore::{name}"), scenario).ours_only();
     let more = accidents::SCENARIOS.into_iter();
-    scenarios.into_iter().chain(more).map(test).collect()
+    let mut tests: Vec<_> = scenarios.into_iter().chain(more).map(test).collect();
+    let early: OnBroker = accidents::early_deletions;
+    tests.push(test(("a_deletion_waits_for_the_buckets_claim", early)).needs(S3_NEEDS));
+    tests
 }
 
 fn start(store: &Store, options: &[&str]) -> Result<Broker> {

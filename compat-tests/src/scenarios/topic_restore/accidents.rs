@@ -1,5 +1,7 @@
 //! Each common accident, its restore, and the state that must follow the restored topic: groups, defaults, tables and mirrors.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use dohle_testkit::wait;
 use rdkafka::producer::{BaseRecord, Producer as _};
@@ -400,4 +402,28 @@ fn shared_objects(_shared: &str) -> Result<()> {
     )?;
     run(&broker, "topics restore kept")?;
     ensure_values(&broker, "kept", &["secret-of-kept".to_owned()])
+}
+
+/// The slow store keeps a new cluster from claiming the bucket before the deletion arrives.
+pub(super) fn early_deletions(_shared: &str) -> Result<()> {
+    let store = Store::minio()?;
+    for (prefix, deletion) in [
+        ("trimmed", "log trim orders --before 2 --yes"),
+        ("deleted", "topics delete orders"),
+    ] {
+        store.proxy.set_delay(Duration::from_millis(200));
+        let url = format!("remote.log.storage.url=s3://tiered/{prefix}");
+        let broker = start(&store, &[&url])?;
+        let configs = [("remote.storage.enable", "true")];
+        spoken::create(&broker.address, "orders", &[1], &configs)?;
+        let written = write(&broker, "orders", "early")?;
+        run(&broker, deletion)?;
+        store.proxy.set_delay(Duration::ZERO);
+        run(
+            &broker,
+            "topics restore orders --as copy --deleted-since all",
+        )?;
+        ensure_values(&broker, "copy", &written)?;
+    }
+    Ok(())
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
 use super::Backup;
 use super::status::{PartitionStatus, describe_loss};
@@ -115,6 +116,11 @@ pub(super) fn is_writing(image: &MetadataImage, broker: NodeId) -> bool {
     image.broker(broker).is_some_and(|broker| !broker.fenced)
 }
 
+/// For example, the cluster is still claiming the bucket.
+fn is_postponement(error: &TierError) -> bool {
+    error.kind == ErrorKind::NotCommitted
+}
+
 impl Backup {
     /// A round without any partition.
     pub(super) fn empty_round(&self, image: &MetadataImage) -> (Round, RoundSource) {
@@ -148,13 +154,19 @@ impl Backup {
         let (mut writer, mut saved_at) = (None, None);
         let mut terms: HashMap<TierKey, Term> = HashMap::new();
         let mut surveyed: Option<Arc<MetadataImage>> = None;
+        // A postponed round has not failed, so its waiters wait for the next one.
+        let mut postponed: Vec<oneshot::Sender<()>> = Vec::new();
         loop {
+            postponed.retain(|waiter| !waiter.is_closed());
             tokio::select! {
                 _ = self.next_image() => {}
                 () = self.requests.arrived.notified() => {}
             }
-            let (waiters, image) = (self.requests.take(), self.node.metadata());
+            let (mut waiters, image) = (self.requests.take(), self.node.metadata());
+            let new_waiters = waiters.len();
+            waiters.append(&mut postponed);
             if image.founding().is_none() {
+                postponed = waiters;
                 continue;
             }
             saved_at = saved_at.filter(|_| waiters.is_empty());
@@ -167,12 +179,17 @@ impl Backup {
             }
             let (mut round, mut source) = self.empty_round(&image);
             source.logs = self.led_partitions(&image);
+            let former_terms = terms.len();
             terms.retain(|key, term| {
                 source
                     .logs
                     .get(key)
                     .is_some_and(|log| log.leader_epoch == term.reign)
             });
+            if terms.len() < former_terms {
+                // This round would succeed without a partition that the postponed one has not saved.
+                waiters.truncate(new_waiters);
+            }
             for (key, log) in &source.logs {
                 terms.entry(*key).or_insert(Term {
                     reign: log.leader_epoch,
@@ -214,10 +231,15 @@ impl Backup {
                         waiters
                             .into_iter()
                             .for_each(|waiter| waiter.send(()).unwrap_or(()));
+                    } else if outcome.failures.values().all(is_postponement) {
+                        postponed = waiters;
                     }
                     Some(source.started)
                 }
                 Err(error) => {
+                    if is_postponement(&error) {
+                        postponed = waiters;
+                    }
                     self.status
                         .log_failure(&backup::directory(&cluster), &error);
                     terms
