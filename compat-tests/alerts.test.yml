@@ -120,6 +120,28 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "kafka-1:9404"}
             exp_annotations: {summary: "kafka-1:9404 is running but not ready: see its /health/ready for the reason"}
+  - name: BrokerSuspect
+    interval: 1m
+    input_series:
+      - {series: 'dohle_suspect_broker{instance="kafka-1:9404",broker="4",reason="unreachable"}', values: '_x5 1x20'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: BrokerSuspect}
+      - eval_time: 8m
+        alertname: BrokerSuspect
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: "kafka-1:9404", broker: "4", reason: unreachable}
+            exp_annotations: {summary: "Broker 4 gets no replicas or leaderships (unreachable): run dohle explain"}
+  - name: DuplicateNodeId
+    interval: 1m
+    input_series:
+      - {series: 'dohle_duplicate_node{instance="kafka-1:9404",node="4"}', values: '_x5 1x5'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: DuplicateNodeId}
+      - eval_time: 6m
+        alertname: DuplicateNodeId
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: "kafka-1:9404", node: "4"}
+            exp_annotations: {summary: "A second process has claimed the node.id 4: run dohle explain"}
   - name: UnderReplicated
     interval: 1m
     input_series:

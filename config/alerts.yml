@@ -94,6 +94,15 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations: {summary: "{{ $labels.instance }} is running but not ready: see its /health/ready for the reason"}
+      - alert: BrokerSuspect
+        expr: dohle_suspect_broker > 0
+        for: 2m
+        labels: {severity: ticket}
+        annotations: {summary: "Broker {{ $labels.broker }} gets no replicas or leaderships ({{ $labels.reason }}): run dohle explain"}
+      - alert: DuplicateNodeId
+        expr: dohle_duplicate_node > 0
+        labels: {severity: ticket}
+        annotations: {summary: "A second process has claimed the node.id {{ $labels.node }}: run dohle explain"}
       - alert: UnderReplicated
         expr: |-
           sum by (cluster_uid, job, namespace, cluster, env) (

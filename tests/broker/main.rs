@@ -42,6 +42,7 @@ mod replica_sessions;
 mod secrets;
 mod share_groups;
 mod single_sign_on;
+mod slips;
 mod slow_connections;
 mod state_memory;
 mod tier_commands;

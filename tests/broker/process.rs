@@ -42,13 +42,17 @@ impl BrokerProcess {
 
     /// Kills the broker, and starts it with the same data. Does not wait until it is ready.
     pub(crate) fn restart(&mut self, options: &str) {
-        self.process = None;
+        self.kill();
         let (kafka, http, dir) = (&self.kafka, &self.http, self.dir.path());
         let all =
             format!("listeners=PLAINTEXT://{kafka} http.listen={http} log.dirs=data {options}");
         let mut command = Command::new(BINARY);
         command.args(all.split(' ').flat_map(|option| ["--set", option]));
         self.process = Some(Process::start(command.current_dir(dir), &dir.join("log")).unwrap());
+    }
+
+    pub(crate) fn kill(&mut self) {
+        self.process = None;
     }
 
     pub(crate) fn log(&self) -> String {

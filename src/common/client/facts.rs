@@ -21,6 +21,7 @@ pub mod services;
 mod slow_replicas;
 mod snapshot;
 mod stalled_disk;
+mod suspects;
 pub mod tiers;
 
 use std::collections::BTreeMap;
@@ -49,6 +50,7 @@ pub use retention_hold::{expiries, is_retention_held, with_retention_hold};
 pub use slow_replicas::{slow_replicas, slow_replicas_in};
 pub use snapshot::{GroupSnapshot, Snapshot, snapshot};
 pub use stalled_disk::with_stalled_disks;
+pub use suspects::with_suspects;
 pub use tiers::{offloading_topics, tier_usages};
 
 use crate::configs::TOPIC;

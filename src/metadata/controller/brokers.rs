@@ -8,6 +8,7 @@ pub mod lease;
 pub mod request_target;
 pub mod sessions;
 pub mod stored_state;
+pub mod vetting;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use crate::brokers::directories;
+use crate::brokers::vetting::probation;
 use crate::cluster::releases::ReleaseObstacle;
 use crate::cluster::{features, producer_ids};
 use crate::command::{AlterPartition, ApiError, Command, PaidReply, Reply};
@@ -184,7 +185,10 @@ pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_
     crate::entry_limits::enforce(image, &mut decision);
     let marks = manual::records(image, command, &decision);
     let emptied = emptied::record(image, command, &decision.records);
-    decision.records.extend(marks.into_iter().chain(emptied));
+    let probations = probation::records(image, command, &decision.records);
+    decision
+        .records
+        .extend(marks.into_iter().chain(emptied).chain(probations));
     proxies::raise_epochs(image, &mut decision.records);
     decision
 }

@@ -17,6 +17,7 @@ use imbl::{OrdMap, OrdSet};
 use minicbor::bytes::ByteVec;
 use uuid::Uuid;
 
+use crate::brokers::vetting::CachedVerdicts;
 use crate::image::delta::ConfigResource;
 use crate::image::topic_image::{PartitionState, TopicImage};
 use crate::links::LinksImage;
@@ -57,6 +58,7 @@ pub struct MetadataImage {
     pub(crate) quorum_set_count: usize,
     pub(crate) ownership: Arc<Ownership>,
     pub(crate) opaque_records: OpaqueRecords,
+    pub(crate) verdicts: CachedVerdicts,
 }
 
 /// A registered broker, which may or may not be running.

@@ -35,7 +35,7 @@ pub use image::replay::ReplayError;
 pub use image::topic_image::{PartitionState, TopicImage};
 pub use records::Record;
 
-pub use brokers::{disk_health, lease, request_target, sessions};
+pub use brokers::{disk_health, lease, request_target, sessions, vetting};
 pub use cluster::{cluster_events, features, founding_mark, producer_ids, releases};
 pub use configs::{client_metrics, schema};
 pub use image::{delta, node_list, snapshot, topic_image};

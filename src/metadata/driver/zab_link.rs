@@ -4,8 +4,8 @@
 //! sides dial again. For each peer, the driver receives `Connected`, then messages, then `Disconnected`; no event from a closed connection
 //! follows the next `Connected`. A message is sent on the connection that it was meant for, or not at all.
 //!
-//! The pure parts are `frame` (size limits), `handshake` (identity and the shared secret), `gate` (certificate checks) and `pairs` (which
-//! of two connections to keep). This module neither interprets messages nor chooses the peers.
+//! The pure parts are `frame` (size limits), `handshake` (identity and the shared secret), `gate` (certificate checks), `pairs` (which
+//! of two connections to keep) and `incumbent` (which of two processes keeps a node id). This module neither interprets messages nor chooses the peers.
 //!
 //! All queues are bounded. If the send queue exceeds its byte limit, the connection is dropped, because the driver never blocks. If the
 //! receive queue does, reading pauses. The number of concurrent handshakes is also limited.
@@ -13,9 +13,11 @@
 mod accept;
 mod connection;
 mod dial;
+pub mod duplicates;
 pub mod frame;
 mod gate;
 pub mod handshake;
+pub mod incumbent;
 mod links;
 pub mod options;
 mod outbound;
@@ -127,6 +129,7 @@ pub struct ZabLink {
     stop: watch::Sender<bool>,
     tasks: parking_lot::Mutex<Vec<JoinHandle<()>>>,
     pub(crate) supervisor: Supervisor,
+    pub(crate) duplicates: Arc<duplicates::Duplicates>,
 }
 
 /// State shared by all tasks.
@@ -157,7 +160,12 @@ impl ZabLink {
             None => None,
         };
         let address = socket.as_ref().and_then(|socket| socket.local_addr().ok());
-        let links = Arc::new(Links::new(options.limits, Arc::clone(&metrics)));
+        let links = Arc::new(Links::new(
+            identity.hello.node,
+            &options,
+            Arc::clone(&metrics),
+        ));
+        let duplicates = Arc::clone(&links.duplicates);
         let identity = Arc::new(ArcSwap::from_pointee(identity));
         let (stop, stopped) = watch::channel(false);
         let (targets, dialled) = watch::channel(BTreeMap::new());
@@ -188,6 +196,7 @@ impl ZabLink {
             stop,
             tasks: parking_lot::Mutex::new(tasks),
             supervisor,
+            duplicates,
         })
     }
 
@@ -344,6 +353,7 @@ impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
         dohle_base::info!(node = node.0, "peer connection established");
         let connection = Connection {
             outbound,
+            links: Arc::clone(&self.links),
             events: self.events.clone(),
             limits: self.options.limits,
             silence: self.options.silence,

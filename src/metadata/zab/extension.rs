@@ -18,12 +18,15 @@ use crate::message::Message;
 use crate::peer::Peer;
 use dohle_base::types::{NodeId, Zxid};
 
-const MARK: Zxid = Zxid(u64::MAX);
+pub(crate) const MARK: Zxid = Zxid(u64::MAX);
 const GREETING: u8 = 1;
 /// The length of a greeting without the format.
 const GREETING_BYTES: usize = 13;
 const CHECKSUMS: u8 = 2;
 const WANTS_SNAPSHOT: u8 = 3;
+/// The tags of `liveness.rs`.
+pub(crate) const CHALLENGE: u8 = 4;
+pub(crate) const ALIVE: u8 = 5;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Extension {

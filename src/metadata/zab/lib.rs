@@ -42,6 +42,7 @@ pub mod fuzz;
 pub mod history;
 mod leading;
 mod learner;
+pub mod liveness;
 mod looking;
 pub mod lost_proposals;
 pub mod message;

@@ -4,6 +4,7 @@
 
 pub mod change_feed;
 mod change_inbox;
+pub mod connection_failures;
 pub mod fetch;
 mod fetch_acks;
 pub mod fetch_waiter;

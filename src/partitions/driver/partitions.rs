@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 pub use self::losses::detect_old_copies;
 use self::lost_replicas::RecreatedReplicas;
 pub use self::topic_configs::TopicConfigs;
+use super::connection_failures::ConnectionFailures;
 use super::isr_changes::IsrChanges;
 use super::partition::{Partition, TopicCounters};
 use super::remote_log::RemoteLogSlot;
@@ -113,6 +114,7 @@ pub struct Partitions {
     /// Set once the startup metadata has been applied. Any partition that appears later is new.
     pub(crate) started: AtomicBool,
     pub events: Events,
+    pub connection_failures: ConnectionFailures,
 }
 
 impl Partitions {
@@ -160,6 +162,7 @@ impl Partitions {
             deleted: Arc::default(),
             started: AtomicBool::new(false),
             events: Events::default(),
+            connection_failures: ConnectionFailures::default(),
         }
     }
 

@@ -35,6 +35,7 @@ mod declared_topics;
 mod http_ports;
 mod kill;
 mod listeners;
+mod live_config;
 mod login_warnings;
 mod metadata_repair;
 pub mod offline_audit;
@@ -51,6 +52,7 @@ mod stored_metadata;
 pub mod supervisor;
 pub mod temporary_dirs;
 mod value_files;
+mod vetting;
 mod voters;
 
 pub use absent_services::{Feature, check_option};
@@ -185,7 +187,8 @@ async fn open_and_start(
     );
     set_memory_budget(&config);
     let metrics = Metrics::new(APIS.iter().map(|api| (api.key, api.name)));
-    let listeners = ClientListeners::new(open, pages.clone(), share_files(&config));
+    let (readiness, files) = (Arc::<Readiness>::default(), share_files(&config));
+    let listeners = ClientListeners::new(open, pages.clone(), files, Arc::clone(&readiness));
     let (listeners, added) = (Arc::new(listeners), (assembly.create)(&config)?);
     let services = services::list(Arc::clone(&listeners), added.early, added.main);
     let mut access = Access::new(&config);
@@ -202,7 +205,7 @@ async fn open_and_start(
         access: Arc::new(access),
         node: Arc::default(),
         metrics: Arc::new(metrics.map_err(|error| BrokerError::Metrics(error.to_string()))?),
-        readiness: Arc::default(),
+        readiness,
         log_levels,
         ensemble: Arc::default(),
         spreads: config.auto_rebalance_enable,
@@ -242,9 +245,11 @@ async fn open_and_start(
     let stop_services = services.start(&context).map_err(BrokerError::Thread)?;
     // This cannot fail, because the cell is set only once per node.
     let _ = shown.node.set(Arc::clone(&context.node));
+    let running = Running::start(&context, shutdown, stop_services);
+    vetting::wait_for_proof(&context.node).await;
     shown.readiness.enter(Phase::Ready);
     Ok(Broker {
-        running: Running::start(&context, shutdown, stop_services),
+        running,
         node: context.node,
         listeners: bound,
         http: http.flatten(),

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::{BoundListener, BrokerError, reason};
+use crate::live_config::ESCAPE_OPTION;
 use crate::registration::{endpoints, report_endpoints};
 use crate::security::{self, Certificates, SecurityError};
 use dohle_api::cluster::controller_port;
@@ -28,6 +29,7 @@ use dohle_host::listen::{listen, resolve};
 use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_net::listener_security::{ListenerSecurity, Secured};
 use dohle_node::Node;
+use dohle_node::monitoring::readiness::Readiness;
 use dohle_partition_driver::storage::descriptor_budget::FileShares;
 use dohle_service::{Context, Service, Stop};
 
@@ -212,6 +214,19 @@ fn changes(
     )
 }
 
+/// Whether clients miss a listener: all of them, or one whose name the static options have too. A listener that was only added at run time does not count.
+fn lacks_listener(config: &BrokerConfig, open: &[&str]) -> bool {
+    let wanted = wanted(config)
+        .into_iter()
+        .map(|(listener, _)| listener.name);
+    let closed = Vec::from_iter(wanted.filter(|name| !open.contains(&name.as_str())));
+    let is_static = || {
+        let own = config.before_changes();
+        own.listeners.iter().any(|own| closed.contains(&own.name))
+    };
+    !closed.is_empty() && (open.is_empty() || is_static())
+}
+
 /// Applies stored dynamic config changes to the listeners that were opened from the config file, before the first client connects.
 fn settle(open: Vec<Open>, file: &BrokerConfig, config: &BrokerConfig) -> Vec<Open> {
     if !file.differs_in_listeners(config) {
@@ -244,6 +259,7 @@ pub(crate) struct ClientListeners {
     open: Mutex<Vec<Open>>,
     certificates: Certificates,
     files: FileShares,
+    readiness: Arc<Readiness>,
 }
 
 impl ClientListeners {
@@ -252,6 +268,7 @@ impl ClientListeners {
         open: Vec<Open>,
         http: Option<Arc<ListenerSecurity>>,
         files: FileShares,
+        readiness: Arc<Readiness>,
     ) -> Self {
         let http = http.map(|security| (dohle_base::config::PAGES.to_owned(), security));
         let secured: Secured = open.iter().map(Open::secured).chain(http).collect();
@@ -262,6 +279,7 @@ impl ClientListeners {
                 of_ensemble: std::sync::OnceLock::new(),
             },
             files,
+            readiness,
         }
     }
 
@@ -314,6 +332,9 @@ impl ClientListeners {
     pub(crate) fn settle(&self, file: &BrokerConfig, config: &BrokerConfig) -> Vec<BoundListener> {
         let mut open = self.open.lock();
         *open = settle(std::mem::take(&mut *open), file, config);
+        let names = Vec::from_iter(open.iter().map(|open| open.bound.name.as_str()));
+        self.readiness
+            .wait_for_listener(lacks_listener(config, &names));
         open.iter().map(|open| open.bound.clone()).collect()
     }
 }
@@ -333,8 +354,8 @@ impl Service for ClientListeners {
             shutdown.clone(),
         );
         tokio::spawn(supervisor.until_shutdown("certificates", refresh));
-        let task =
-            tokio::spawn(supervisor.until_shutdown("listeners", listeners.run(changed, shutdown)));
+        let listening = listeners.run(Arc::clone(&self.readiness), changed, shutdown);
+        let task = tokio::spawn(supervisor.until_shutdown("listeners", listening));
         // The supervisor has reported a panic.
         Ok(Stop::new(async move { drop(task.await) }))
     }
@@ -389,7 +410,12 @@ impl Listeners {
     }
 
     /// Runs until the node stops and all connections are closed. `options` signals config changes.
-    async fn run(mut self, mut options: watch::Receiver<()>, mut shutdown: watch::Receiver<bool>) {
+    async fn run(
+        mut self,
+        readiness: Arc<Readiness>,
+        mut options: watch::Receiver<()>,
+        mut shutdown: watch::Receiver<bool>,
+    ) {
         self.serve_tools(shutdown.clone());
         let in_process =
             dohle_connections::in_process::serve(Arc::clone(&self.node), shutdown.clone());
@@ -401,7 +427,7 @@ impl Listeners {
         let mut retries: u32 = 0;
         loop {
             let is_settled = tokio::select! {
-                is_settled = self.follow_options() => is_settled,
+                is_settled = self.follow_options(&readiness) => is_settled,
                 _ = shutdown.changed() => break,
             };
             let retry = async {
@@ -430,7 +456,7 @@ impl Listeners {
     }
 
     /// Returns whether the listeners now match the config.
-    async fn follow_options(&mut self) -> bool {
+    async fn follow_options(&mut self, readiness: &Readiness) -> bool {
         let config = self.node.config();
         let open: Vec<ListenerProtocol> = self
             .running
@@ -455,11 +481,17 @@ impl Listeners {
                     self.begin(open);
                 }
                 Err(error) => {
-                    dohle_base::warn!(%listener, %error, "cannot open new listener; retrying");
+                    dohle_base::warn!(
+                        %listener,
+                        %error,
+                        "cannot open new listener; retrying. A dynamic config names it; to use this node's own options instead, restart with {ESCAPE_OPTION}=false"
+                    );
                     is_settled = false;
                 }
             }
         }
+        let names = Vec::from_iter(self.running.iter().map(|open| open.bound.name.as_str()));
+        readiness.wait_for_listener(lacks_listener(&config, &names));
         self.warn_of_mechanisms(&config);
         self.warn_of_ignored(&config);
         self.maintain();

@@ -7,6 +7,7 @@ use crate::declared_access::DeclarationGuard;
 use crate::listeners::ClientListeners;
 use crate::option_drift::OptionDrift;
 use crate::storage::StorageThreads;
+use crate::vetting::Vetting;
 use crate::{BrokerError, Feature, registration};
 use dohle_base::config::BrokerConfig;
 use dohle_coordinator_driver::{group_lag, txn_markers};
@@ -83,6 +84,7 @@ pub(crate) fn list(
         })),
         Arc::new(Task("registration", registration::keep)),
         Arc::new(Task("capacity-reports", crate::capacity::keep_reported)),
+        Arc::new(Vetting::default()),
         Arc::new(Balancer),
         Arc::new(DeclarationGuard),
         Arc::new(OptionDrift::default()),

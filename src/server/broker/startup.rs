@@ -2,6 +2,7 @@
 //!
 //! In this module, `config` is the configuration file, and `live` also includes the dynamic configs.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,10 +13,12 @@ use tokio::sync::watch;
 
 use crate::absent_services::{self, AvailableOptions, Feature};
 use crate::listeners::ClientListeners;
+use crate::live_config::LiveConfig;
 use crate::metadata_repair;
 use crate::registration::{self, Directories};
 use crate::{
     BoundListener, BrokerError, access_warnings, capacity, certificate_names, security, supervisor,
+    vetting,
 };
 use dohle_base::config::broker::absolute;
 use dohle_base::config::{BrokerConfig, ReplicaSelector};
@@ -24,16 +27,17 @@ use dohle_base::memory::{Purpose, budget};
 use dohle_base::metrics::Metrics;
 use dohle_base::rate_windows::Windows;
 use dohle_base::types::{NodeId, TopicId};
-use dohle_controller::MetadataDelta;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::{ConfigResourceType, DirectoryId};
 use dohle_controller::schema::OptionsTables;
+use dohle_controller::{ConfigResource, MetadataDelta};
 use dohle_coordinator_driver::group_coordinator::GroupCoordinators;
 use dohle_coordinator_driver::share_coordinator::ShareCoordinators;
 use dohle_coordinator_driver::share_partitions::SharePartitions;
 use dohle_coordinator_driver::txn_coordinator::TxnCoordinators;
 use dohle_host::wall_clock;
 use dohle_log::{Admitted, LogConfig, LogManager, ZAB_DIR};
+use dohle_metadata_driver::zab_link::duplicates::Duplicates;
 use dohle_metadata_driver::zab_link::{LinkOptions, own_subject};
 use dohle_metadata_driver::zab_peer::{
     self, MetadataHandle, SubmitError, ZabPeerError, ZabPeerOptions,
@@ -52,7 +56,7 @@ use dohle_security::authorizer::configured as authorizer;
 use dohle_service::{Context, Services};
 use dohle_zab::founding::Conflict;
 
-type LiveConfig = Arc<ArcSwap<BrokerConfig>>;
+type SharedConfig = Arc<ArcSwap<BrokerConfig>>;
 
 /// The parts of a node that exist before its core.
 pub(crate) struct Parts<'a> {
@@ -78,13 +82,20 @@ pub(crate) async fn start_node(
         // `enable_http_logins` writes the token again, and reports a failure.
         let _ = http.access.write_owners_token(dir.path());
     }
-    let mut image = join(&metadata, http).await?;
+    let mut image = tokio::select! {
+        biased;
+        error = id_in_use(&metadata, me) => return Err(error),
+        joined = join(&metadata, http) => joined?,
+    };
     is_wanted(config, image.cluster_id())?;
     absent_services::check_metadata(parts.absent, &image)?;
     let directories = logs.claim(me, Some(image.cluster_id()))?;
     dohle_zab_log::rescue::discard(&RealStorage, logs.online_paths());
     logs.copy_identities(&RealStorage);
-    live.store(Arc::new(dynamic(config, &image, me)));
+    let retention = vetting::own_retention(config, &metadata);
+    let mut resolver = LiveConfig::new(config, retention.clone());
+    resolver.warn_of_ignored(&image);
+    live.store(Arc::new(resolver.resolve(&image)));
 
     let mut deleted = BTreeSet::new();
     if !capacity::can_open_logs(config, &image) {
@@ -99,7 +110,7 @@ pub(crate) async fn start_node(
         deleted = capacity::wait_for_deletions(Arc::new(node), listeners).await?;
         http.readiness.wait_for_capacity(false);
         image = metadata.image();
-        live.store(Arc::new(dynamic(config, &image, me)));
+        live.store(Arc::new(resolver.resolve(&image)));
     }
     capacity::remove_unassigned_logs(config, &logs, &metadata, &deleted).await;
     capacity::limit_recovery(config, &image);
@@ -115,8 +126,17 @@ pub(crate) async fn start_node(
     enable_http_logins(&live, &node, listeners, http);
 
     let bound = listeners.settle(config, &live.load());
-    // Report first, so that the controller never takes a new broker to be unlimited.
-    capacity::report(&node.metadata, config).await;
+    // A peer that had lost its connection to the other process may have admitted this one.
+    tokio::select! {
+        biased;
+        error = id_in_use(&node.metadata, me) => return Err(error),
+        () = std::future::ready(()) => {}
+    }
+    // Report first, so that the controller never takes a new broker to be unlimited, or its retention to be harmless.
+    tokio::join!(
+        capacity::report(&node.metadata, config),
+        vetting::publish(&node.metadata, me, retention.as_ref())
+    );
     // Register before the partitions see any metadata. The old metadata may still name this node as a leader or coordinator, although a crash has
     // truncated the log.
     if registration::is_broker(config) {
@@ -132,7 +152,7 @@ pub(crate) async fn start_node(
     }
     let session_timeout_ms = config.broker_session_timeout_ms.unsigned_abs().into();
     crate::absent_brokers::wait(&node.metadata, Duration::from_millis(session_timeout_ms)).await;
-    let context = follow_metadata(config, live, &node, parts.services, shutdown).await?;
+    let context = follow_metadata(resolver, live, &node, parts.services, shutdown).await?;
     node.partitions.put_strays_aside(wall_clock());
     security::begin(&node.metadata, config).await?;
     let image = node.metadata();
@@ -173,7 +193,7 @@ fn open_log_dirs(
 
 async fn start_peer(
     config: &BrokerConfig,
-    live: &LiveConfig,
+    live: &SharedConfig,
     logs: &LogManager,
     parts: &Parts<'_>,
     http: &HttpState,
@@ -200,7 +220,7 @@ async fn start_peer(
 
 fn load_partitions(
     config: &BrokerConfig,
-    live: &LiveConfig,
+    live: &SharedConfig,
     logs: Arc<LogManager>,
     metadata: &MetadataHandle,
     image: &MetadataImage,
@@ -228,7 +248,7 @@ fn load_partitions(
 
 fn new_node(
     config: &BrokerConfig,
-    live: &LiveConfig,
+    live: &SharedConfig,
     metadata: MetadataHandle,
     partitions: Arc<Partitions>,
     parts: &Parts<'_>,
@@ -260,7 +280,7 @@ fn new_node(
 }
 
 fn enable_http_logins(
-    config: &LiveConfig,
+    config: &SharedConfig,
     node: &Node,
     listeners: &ClientListeners,
     http: &HttpState,
@@ -280,8 +300,8 @@ fn enable_http_logins(
 
 /// Applies the current metadata, and then every change, to the node's core and to the services.
 async fn follow_metadata(
-    config: &BrokerConfig,
-    live: LiveConfig,
+    mut resolver: LiveConfig,
+    live: SharedConfig,
     node: &Arc<Node>,
     services: &Services,
     shutdown: watch::Receiver<bool>,
@@ -302,14 +322,20 @@ async fn follow_metadata(
         config_changed,
         shutdown,
     };
-    let (config, node, services) = (config.clone(), Arc::clone(node), services.clone());
+    let (node, services) = (Arc::clone(node), services.clone());
     let mut image_memory = budget().charge(Purpose::Metadata, 0);
     let apply = move |image: &Arc<MetadataImage>, delta: &MetadataDelta| {
         // The active controller has a second image, with the changes that are not committed yet.
         let images = 1 + usize::from(node.controller_id() == node.id);
         image_memory.resize(images * image.memory_bytes());
+        let mut delta = Cow::Borrowed(delta);
+        if resolver.is_outvoted_anew(image, &delta) {
+            let own = ConfigResource::new(ConfigResourceType::Broker, node.id.to_string());
+            delta.to_mut().configs.insert(own);
+        }
+        let delta = &*delta;
         if changes_broker_config(delta) {
-            live.store(Arc::new(dynamic(&config, image, node.id)));
+            live.store(Arc::new(resolver.resolve(image)));
             node.partitions.cordon(&live.load());
             notify.send_replace(());
         }
@@ -343,6 +369,20 @@ fn is_wanted(config: &BrokerConfig, found: &str) -> Result<(), BrokerError> {
         .into()),
         _ => Ok(()),
     }
+}
+
+/// Resolves if a peer is connected to another running process with this node's id. Waiting instead would let this process take the id at the other's
+/// next restart.
+async fn id_in_use(metadata: &MetadataHandle, me: NodeId) -> BrokerError {
+    if let Some(mut rejected_by) = metadata.duplicates().map(Duplicates::rejected_by)
+        && let Ok(Some(peer)) = rejected_by.wait_for(Option::is_some).await.as_deref()
+    {
+        return BrokerError::Registration(format!(
+            "two running processes use node.id {me}: the other one is connected to node {peer}. To add this node, give it its own node.id and an \
+             empty log directory. To replace the other process, stop it first"
+        ));
+    }
+    std::future::pending().await
 }
 
 /// Waits for an ensemble leader, and periodically logs the reason for the wait.
@@ -419,12 +459,4 @@ fn peer_options(
             .unwrap_or(u64::MAX),
         metrics: Arc::clone(metrics),
     })
-}
-
-/// The options of the configuration file, overridden by the dynamic configs.
-fn dynamic(config: &BrokerConfig, image: &MetadataImage, me: NodeId) -> BrokerConfig {
-    config.with_dynamic(
-        image.configs(ConfigResourceType::Broker, ""),
-        image.configs(ConfigResourceType::Broker, &me.to_string()),
-    )
 }

@@ -4,6 +4,7 @@
 //! which needs neither a disk nor a partition's lock. The silence takes the first third of `replica.unreachable.timeout.ms`, and the probes the rest.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -11,17 +12,18 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::Node;
 use crate::hooks::Hooks;
 use crate::peer_requests::{self, PeerError, PeerHandler, PeerRequest, PeerResponse};
+use crate::{Node, reachability};
 use dohle_base::cold::join_all;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::NodeId;
+use dohle_controller::MetadataImage;
 use dohle_host::{long_work, monotonic_clock};
-use dohle_protocol::messages::DescribeClusterRequest;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-const CONNECT_BACK_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the removal of a follower waits for its report that it cannot connect to this broker.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time limit is counted in steps, so that it grows while this process is paused or short of CPU time.
 const STEPS: u32 = 40;
 
@@ -47,16 +49,10 @@ impl PeerHandler for ConnectBack {
         probe: Probe,
     ) -> BoxFuture<'static, PeerResponse<bool>> {
         Box::pin(async move {
-            let exchange = async {
-                let client = format!("broker-{}", node.id);
-                let mut connection = node
-                    .cluster
-                    .connect_broker(NodeId(probe.leader), client)
-                    .await?;
-                connection.call(&DescribeClusterRequest::default()).await
-            };
-            let response = tokio::time::timeout(CONNECT_BACK_TIMEOUT, exchange).await;
-            matches!(response, Ok(Ok(_))).into()
+            let leader = NodeId(probe.leader);
+            // The probes start now, because a connection that hangs would delay the report.
+            node.partitions.connection_failures.add(leader);
+            reachability::connect(&node, leader).await.is_ok().into()
         })
     }
 }
@@ -97,7 +93,16 @@ async fn check(node: &Node, follower: NodeId, timeout_ms: i64) {
         return;
     }
     let limit = Duration::from_millis(timeout_ms.unsigned_abs()) * 2 / 3;
-    let is_reached = finishes_within(limit, reach(node, follower)).await;
+    let has_responded = AtomicBool::new(false);
+    let is_reached = finishes_within(limit, reach(node, follower, &has_responded)).await;
+    if !is_reached && has_responded.into_inner() {
+        // The fault may be this broker's own. After removing all its followers, it could not hand over.
+        finishes_within(REPORT_TIMEOUT, await_report(node, follower)).await;
+        finishes_within(REPORT_TIMEOUT, async {
+            reachability::hand_over_if_unreachable(node).await;
+        })
+        .await;
+    }
     let (changes, now) = (node.partitions.isr_changes(), monotonic_clock());
     // Without a lease, this broker may be the one that is cut off.
     if is_reached || !changes.lease().holds() || !node.metadata().is_active(follower) {
@@ -117,13 +122,25 @@ async fn check(node: &Node, follower: NodeId, timeout_ms: i64) {
     });
 }
 
-async fn reach(node: &Node, follower: NodeId) {
+async fn await_report(node: &Node, follower: NodeId) {
+    let is_pending = |image: &MetadataImage| {
+        let mut reports = image.connection_failures(node.id);
+        image.is_witness(follower) && reports.all(|report| report.witness != follower)
+    };
+    while is_pending(&node.metadata()) {
+        sleep(RETRY_INTERVAL / 4).await;
+    }
+}
+
+async fn reach(node: &Node, follower: NodeId, has_responded: &AtomicBool) {
     let probe = Probe { leader: node.id.0 };
     loop {
         match peer_requests::send(node, follower, &probe).await {
             Ok(PeerResponse { value: true, .. }) | Err(PeerError::Unsupported) => return,
-            _ => sleep(RETRY_INTERVAL).await,
+            Ok(_) => has_responded.store(true, Ordering::Relaxed),
+            Err(_) => {}
         }
+        sleep(RETRY_INTERVAL).await;
     }
 }
 

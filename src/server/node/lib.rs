@@ -11,6 +11,7 @@ pub mod monitoring;
 mod node;
 pub mod peer_clocks;
 pub mod peer_requests;
+pub mod reachability;
 mod released;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod testing;

@@ -28,6 +28,7 @@ mod model;
 mod mutations;
 mod network;
 mod observer_copy;
+mod operator;
 mod plan;
 mod refounding;
 mod registry;

@@ -9,6 +9,7 @@
 
 use uuid::Uuid;
 
+use crate::brokers::vetting::Suspicion;
 use crate::command::{ChangeBroker, Command};
 use crate::decide::Settings;
 use crate::image::topic_image::{PartitionState, TopicImage};
@@ -270,6 +271,7 @@ fn reroute_partition(
     let candidates = state.replicas.iter().copied().filter(|node| {
         state.isr.contains(node)
             && image.may_lead(state, *node)
+            && image.suspicion(state, *node) == Suspicion::None
             && current.is_worse_than(health(*node))
     });
     let leader = candidates.min_by_key(|node| health(*node));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use imbl::ordmap::Entry;
 
+use crate::brokers::vetting::{self, CachedVerdicts};
 use crate::image::delta::{ConfigResource, MetadataDelta};
 use crate::image::topic_image::{PartitionState, TopicImage};
 use crate::image::{AppliedRequest, BrokerRegistration, MetadataImage, entry_sizes, unified};
@@ -69,6 +70,9 @@ impl MetadataImage {
         record: &Record,
         delta: &mut MetadataDelta,
     ) -> Result<(), ReplayError> {
+        if vetting::depends_on(record) {
+            self.verdicts = CachedVerdicts::default();
+        }
         match record {
             Record::Cluster(record) => self.replay_cluster(record),
             Record::FeatureLevel(record) => {

@@ -88,7 +88,7 @@ fn decide(
     if requested.lacks.is_none() && isr.iter().any(is_sidelined) {
         return Err(ErrorCode::IneligibleReplica);
     }
-    let mut change = PartitionChange::new(state, rules).with_disk_health(image);
+    let mut change = PartitionChange::new(state, rules).with_preferences(image);
     let yields = requested.lacks.map(|_| broker);
     // The election was already unclean, so it is repeated without this replica. The request may name the successor.
     let declines =

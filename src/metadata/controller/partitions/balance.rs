@@ -112,6 +112,8 @@ struct Member<'a> {
     stays: bool,
     /// The broker accepts new replicas.
     accepts_replicas: bool,
+    /// The broker must not become a preferred leader.
+    is_suspect: bool,
     replicas: u32,
     leaders: u32,
     /// The partition capacity, without and with the reserve for repairs.
@@ -230,12 +232,13 @@ impl<'a> Spread<'a> {
         let members = ids.iter().map(|id| {
             let broker = image.broker(*id);
             let stays = broker.is_some() && !leaving.contains(id);
-            let takes = broker.is_some_and(|b| b.is_active() && b.has_uncordoned_dirs());
+            let takes = image.is_proved(*id) && broker.is_some_and(|b| b.has_uncordoned_dirs());
             Member {
                 id: *id,
                 rack: broker.and_then(|broker| broker.rack.as_deref().filter(|_| has_racks)),
                 stays,
                 accepts_replicas: stays && takes,
+                is_suspect: image.is_suspect(*id),
                 max_replicas: capacity::max_replicas(image, *id, 0, Limit::Capacity),
                 max_repair_replicas: capacity::max_replicas(image, *id, 0, Limit::WithReserve),
                 is_emptied: emptied.contains(id),

@@ -109,7 +109,14 @@ impl Elections<'_> {
             return Err(not_needed());
         }
         let rules = Rules::of(self.image, self.settings, topic);
-        let mut record = decide(self.image, topic, partition, state, rules, election);
+        let mut change = PartitionChange::new(state, rules).with_preferences(self.image);
+        change.election = election;
+        if election == Election::Preferred {
+            change.overrule_objections();
+        }
+        let mut record = change.decide(topic.id, partition, &|node| {
+            self.image.may_lead(state, node)
+        });
         if record.is_none() && self.are_named && self.kind == ElectionType::Unclean {
             record = restart_empty(self.image, topic, partition, state, rules);
         }
@@ -122,19 +129,6 @@ impl Elections<'_> {
 fn not_needed() -> ApiError {
     let reason = "Leader election not needed for topic partition.";
     ApiError::new(ErrorCode::ElectionNotNeeded, reason)
-}
-
-fn decide(
-    image: &MetadataImage,
-    topic: &TopicImage,
-    partition: PartitionId,
-    state: &PartitionState,
-    rules: Rules,
-    election: Election,
-) -> Option<PartitionChangeRecord> {
-    let mut change = PartitionChange::new(state, rules).with_disk_health(image);
-    change.election = election;
-    change.decide(topic.id, partition, &|node| image.may_lead(state, node))
 }
 
 /// Elects the first ISR or ELR member if all brokers are active but none still has the log's directory.
@@ -228,7 +222,9 @@ fn elections<'a>(
         let due = topic.partitions().filter(|(_, state)| is_due(state));
         due.filter_map(move |(partition, state)| {
             let rules = *rules.get_or_insert_with(|| Rules::of(image, settings, topic));
-            let elected = decide(image, topic, partition, state, rules, kind(rules));
+            let mut change = PartitionChange::new(state, rules).with_preferences(image);
+            change.election = kind(rules);
+            let elected = change.decide(topic.id, partition, &|node| image.may_lead(state, node));
             elected.map(Record::PartitionChange)
         })
     })

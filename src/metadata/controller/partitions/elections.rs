@@ -197,7 +197,7 @@ fn decide(
     event: Event<'_>,
     of_topic: TopicContext,
 ) -> Option<PartitionChangeRecord> {
-    let mut change = PartitionChange::new(state, of_topic.rules).with_disk_health(image);
+    let mut change = PartitionChange::new(state, of_topic.rules).with_preferences(image);
     let is_gone = |node: NodeId| match event {
         Event::Left(broker, others) => node == broker || others.contains(&node),
         Event::DirectoriesFailed(broker, _) => node == broker,

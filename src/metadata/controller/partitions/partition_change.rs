@@ -7,7 +7,10 @@
 //!
 //! With a quorum set (`quorum.rs`), any member can be elected, but only if a second member is available to confirm it.
 
+use std::cmp::Ordering;
+
 use crate::brokers::disk_health::{self, DiskHealth};
+use crate::brokers::vetting::Suspicion;
 use crate::cluster::features::ELIGIBLE_LEADER_REPLICAS;
 use crate::decide::Settings;
 use crate::image::MetadataImage;
@@ -92,6 +95,8 @@ pub(crate) struct PartitionChange<'a> {
     is_unconfirmed: bool,
     /// The replicas whose disks are not healthy.
     disks: Vec<(NodeId, DiskHealth)>,
+    /// The replicas whose brokers are suspect or unreachable.
+    suspects: Vec<(NodeId, Suspicion)>,
 }
 
 /// The elected leader, if any, and whether it may lack committed records.
@@ -125,13 +130,37 @@ impl<'a> PartitionChange<'a> {
             members: state.quorum_set().map(|set| set.to_vec()),
             is_unconfirmed: state.is_unconfirmed(),
             disks: Vec::new(),
+            suspects: Vec::new(),
         }
     }
 
-    /// Adds the health of the replicas' disks, so that an election avoids a slow or full disk if another candidate has a better one.
-    pub fn with_disk_health(mut self, image: &MetadataImage) -> Self {
+    /// Lets an election avoid a suspect broker, and then a slow or full disk, if there is a better candidate.
+    pub fn with_preferences(mut self, image: &MetadataImage) -> Self {
         self.disks = disk_health::of_replicas(image, self.state);
+        let replicas = self.state.replicas.iter();
+        let ranked = replicas.map(|node| (*node, image.suspicion(self.state, *node)));
+        self.suspects = ranked
+            .filter(|(_, suspicion)| *suspicion != Suspicion::None)
+            .collect();
         self
+    }
+
+    /// For an operator's election. An unreachable broker is still avoided, because it would hand the partition over again.
+    pub fn overrule_objections(&mut self) {
+        self.suspects
+            .retain(|(_, suspicion)| *suspicion == Suspicion::Unreachable);
+    }
+
+    fn suspicion(&self, node: NodeId) -> Suspicion {
+        let found = self.suspects.iter().find(|(id, _)| *id == node);
+        found.map(|(_, suspicion)| *suspicion).unwrap_or_default()
+    }
+
+    fn is_worse_than(&self, node: NodeId, other: NodeId) -> bool {
+        match self.suspicion(node).cmp(&self.suspicion(other)) {
+            Ordering::Equal => self.disk(node).is_worse_than(self.disk(other)),
+            order => order == Ordering::Greater,
+        }
     }
 
     /// Makes the new ISR the quorum set, or clears the set.
@@ -168,6 +197,14 @@ impl<'a> PartitionChange<'a> {
         }
         self.find_eligible();
         let unclean = self.elect(&mut record, serves);
+        if unclean {
+            self.members = None;
+        }
+        if self.members.is_none() && record.leader.is_some_and(|leader| self.isr == [leader]) {
+            // The election may have created this ISR. If it is the whole target, no later change would complete the reassignment.
+            self.complete_reassignment();
+            self.elr.retain(|node| self.replicas.contains(node));
+        }
         let state = self.state;
         let left = |node: &NodeId| !self.replicas.contains(node);
         if record.leader.is_none() && state.replicas.iter().any(left) {
@@ -286,10 +323,12 @@ impl<'a> PartitionChange<'a> {
         };
         let candidates = || self.replicas.iter().filter(|node| is_valid(node));
         let is_fit = |node: &&NodeId| {
-            let is_better = |other: &NodeId| self.disk(**node).is_worse_than(self.disk(*other));
-            is_valid(node) && (self.disks.is_empty() || !candidates().any(is_better))
+            let are_all_alike = self.disks.is_empty() && self.suspects.is_empty();
+            is_valid(node)
+                && (are_all_alike || !candidates().any(|other| self.is_worse_than(**node, *other)))
         };
         let preferred = self.replicas.first().filter(is_fit);
+        let preferred = preferred.filter(|node| self.suspicion(**node) == Suspicion::None);
         if let (Election::Preferred, Some(preferred)) = (self.election, preferred) {
             return clean(preferred);
         }
@@ -311,6 +350,7 @@ impl<'a> PartitionChange<'a> {
                 (
                     members.map(|members| (!members.contains(node), **node != self.state.leader)),
                     self.adding.contains(node) || emptied.contains(node),
+                    self.suspicion(**node),
                 )
             };
             served.min_by_key(rank).copied()

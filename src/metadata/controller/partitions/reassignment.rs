@@ -52,7 +52,7 @@ fn alter_one(
     let state =
         state.ok_or_else(|| unknown(format!("Unable to find partition {name}:{partition}.")))?;
     let rules = Rules::of(image, settings, topic);
-    let mut change = PartitionChange::new(state, rules).with_disk_health(image);
+    let mut change = PartitionChange::new(state, rules).with_preferences(image);
     let mut is_unclean = false;
     match &requested.replicas {
         Some(replicas) => {
@@ -66,6 +66,11 @@ fn alter_one(
                 replicas
             };
             check_manual_assignment(image, checked, None)?;
+            // The plan may be older than the objection.
+            let mut suspects = added.iter().filter(|_| is_automatic);
+            if let Some(cause) = suspects.find_map(|id| Some(image.objection(*id)?.cause(*id))) {
+                return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, cause));
+            }
             if !command.allow_replication_factor_change {
                 check_factor(state, replicas.len())?;
             }

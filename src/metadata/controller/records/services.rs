@@ -19,6 +19,7 @@ use imbl::OrdMap;
 use minicbor::{Decode, Encode};
 
 use super::{ConfigRecord, ConfigResourceType, Record};
+use crate::brokers::vetting::hand_over::HandOver;
 use crate::command::{AlterConfigOp, ApiError, Command};
 use crate::decide::Environment;
 use crate::links::restored_source::FollowRestore;
@@ -244,6 +245,7 @@ pub(crate) enum ServiceCommand<'a> {
     Ownership(Box<OwnershipCommand>),
     Restore(Box<RestoreCommand>),
     FollowRestore(FollowRestore),
+    HandOver(HandOver),
     Swap { resource_name: &'a str, swap: Swap },
 }
 
@@ -257,6 +259,7 @@ impl<'a> ServiceCommand<'a> {
             Ownership::NAME => decode(value).map(Self::Ownership),
             RestoreCommand::NAME => decode(value).map(Self::Restore),
             FollowRestore::NAME => decode(value).map(Self::FollowRestore),
+            HandOver::NAME => decode(value).map(Self::HandOver),
             name if opaque_type(resource_name) == Some(name) => Some(Self::Swap {
                 resource_name,
                 swap: decode(value)?,
@@ -275,6 +278,7 @@ impl<'a> ServiceCommand<'a> {
             Self::Ownership(command) => command.decide(image),
             Self::Restore(command) => command.decide(image, env),
             Self::FollowRestore(command) => command.decide(image),
+            Self::HandOver(command) => command.decide(image, env.settings),
             Self::Swap {
                 resource_name,
                 swap,

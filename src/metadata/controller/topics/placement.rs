@@ -6,8 +6,8 @@
 //!
 //! Weights make counts proportional to disk sizes, and steer partitions away from brokers with more than their share of bytes or traffic.
 //!
-//! As in Kafka, inactive brokers are used only as followers, and only if there are too few active ones. Brokers whose log directories are
-//! all cordoned are never used. A broker at its partition capacity is the last choice, which the caller then rejects.
+//! As in Kafka, inactive brokers are used only as followers, and only if there are too few active ones. Suspect brokers (`vetting.rs`) are the last
+//! choice among the active ones. Brokers whose log directories are all cordoned are never used. A broker at its partition capacity is the last choice, which the caller then rejects.
 
 use std::collections::BTreeSet;
 
@@ -86,6 +86,7 @@ struct Candidate<'a> {
     id: NodeId,
     rack: Option<&'a str>,
     passive: bool,
+    is_suspect: bool,
     topic_leaders: u32,
     topic_replicas: u32,
     leaders: u32,
@@ -172,6 +173,7 @@ fn candidates<'a>(
                 id: broker.id,
                 rack: broker.rack.as_deref().filter(|_| has_racks),
                 passive: !broker.is_active(),
+                is_suspect: image.lasting_objections().any(|(id, _)| id == broker.id),
                 topic_leaders: 0,
                 topic_replicas: 0,
                 leaders: load.preferred_leaders,
@@ -235,7 +237,7 @@ fn place_one(candidates: &mut [Candidate<'_>], wanted: usize, seed: u64) -> Node
                     weight.is_filling
                 };
                 let is_full = candidate.replicas >= candidate.max_replicas;
-                let avoided = (is_full, candidate.passive, is_avoided);
+                let avoided = (is_full, candidate.passive, candidate.is_suspect, is_avoided);
                 if position == 0 {
                     // Balance leaders first, because they do most of the work: within the topic, then across the cluster.
                     let leaders = [

@@ -38,7 +38,8 @@ const BACKLOG: usize = 128;
 
 #[derive(Debug)]
 pub struct BrokerPool {
-    idle: Mutex<HashMap<NodeId, Vec<BrokerConnection>>>,
+    /// With the process to which they lead. A replaced process may still be running, and must get no requests.
+    idle: Mutex<HashMap<NodeId, (RequestTarget, Vec<BrokerConnection>)>>,
     in_process: mpsc::Sender<Incoming>,
     backlog: Mutex<Option<mpsc::Receiver<Incoming>>>,
 }
@@ -60,14 +61,20 @@ impl BrokerPool {
         self.backlog.lock().take()
     }
 
-    fn take(&self, to: NodeId) -> Option<BrokerConnection> {
-        self.idle.lock().get_mut(&to)?.pop()
+    fn take(&self, to: NodeId, target: RequestTarget) -> Option<BrokerConnection> {
+        let mut idle = self.idle.lock();
+        let (process, idle) = idle.entry(to).or_insert_with(|| (target, Vec::new()));
+        if std::mem::replace(process, target) != target {
+            idle.clear();
+        }
+        idle.pop()
     }
 
-    fn put(&self, to: NodeId, connection: BrokerConnection) {
-        let mut idle = self.idle.lock();
-        let idle = idle.entry(to).or_default();
-        if idle.len() < IDLE {
+    fn put(&self, to: NodeId, target: RequestTarget, connection: BrokerConnection) {
+        if let Some((process, idle)) = self.idle.lock().get_mut(&to)
+            && *process == target
+            && idle.len() < IDLE
+        {
             idle.push(connection);
         }
     }
@@ -94,9 +101,10 @@ impl Cluster {
         to: NodeId,
         request: &R,
     ) -> Result<R::Response, ConnectionError> {
+        let target = RequestTarget::of(&self.metadata(), to);
         let (connection, body) = self.exchange(to, request).await?;
         let response = decode::<R>(body, R::VERSION)?;
-        self.brokers.put(to, connection);
+        self.brokers.put(to, target, connection);
         Ok(response)
     }
 
@@ -121,7 +129,8 @@ impl Cluster {
         to: NodeId,
         request: &dyn AnyRequest,
     ) -> Result<(BrokerConnection, Bytes), ConnectionError> {
-        while let Some(mut connection) = self.brokers.take(to) {
+        let target = RequestTarget::of(&self.metadata(), to);
+        while let Some(mut connection) = self.brokers.take(to, target) {
             let response = connection.exchange(request).await;
             match response {
                 Ok(body) => return Ok((connection, body)),

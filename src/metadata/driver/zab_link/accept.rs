@@ -14,10 +14,12 @@ use super::connection::{self, Stream, read_short, write_short};
 use super::dial::{Failure, in_time, refuse};
 use super::frame::LENGTH_LEN;
 use super::handshake::{Acceptor, Opening, Refusal, voters_frame, welcome_frame};
+use super::incumbent::Verdict;
 use super::links::Claim;
 use super::owner::Owner;
 use super::{Address, Closed, LinkError, LinkEvent, LinkOptions, Shared, owner, pairs};
 use dohle_base::types::NodeId;
+use dohle_controller::MetadataImage;
 use dohle_host::listen::{listen, resolve};
 use dohle_host::log_limit::LogLimit;
 use dohle_host::sharing::{Application, Slots};
@@ -174,14 +176,14 @@ async fn welcome<E: From<LinkEvent> + Send + 'static>(
         let (mut stream, shown) = match &shared.options.tls {
             Some(tls) => {
                 let (stream, shown) = tls.accept(tcp).await.map_err(Failure::Tls)?;
-                (stream, Some((shown, ends.1.ip())))
+                (stream, Some(shown))
             }
             None => (connection::stream(tcp), None),
         };
         if let Err(refusal) = account {
             return Err(refuse(shared.own_id(), refusal, &mut stream).await);
         }
-        match handshake(shared, &mut stream, shown, &mut node).await {
+        match handshake(shared, &mut stream, (shown, ends.1.ip()), &mut node).await {
             Ok(welcomed) => Ok(welcomed.map(|(claim, peer)| (claim, peer, stream))),
             Err(Failure::Refused(refusal)) => {
                 Err(refuse(shared.own_id(), refusal, &mut stream).await)
@@ -209,7 +211,7 @@ async fn is_tool(tcp: &TcpStream) -> std::io::Result<bool> {
 async fn handshake<E: From<LinkEvent> + Send + 'static>(
     shared: &Shared<E>,
     stream: &mut Stream,
-    shown: Option<(CertificateDer<'static>, IpAddr)>,
+    (shown, from): (Option<CertificateDer<'static>>, IpAddr),
     node: &mut Option<NodeId>,
 ) -> Result<Option<(Claim, Opening)>, Failure> {
     let frame = match read_short(stream).await {
@@ -219,14 +221,17 @@ async fn handshake<E: From<LinkEvent> + Send + 'static>(
     let peer = Acceptor::peek(&frame, &shared.terms(NodeId::NONE))?;
     let other = peer.hello.node;
     *node = Some(other);
-    if let Some((shown, from)) = shown {
+    if let Some(shown) = shown {
         shared.check_certificate(&shown, &peer.hello, from).await?;
     }
     let is_voters_query = peer.to == NodeId::NONE;
-    if !is_voters_query {
-        shared.links.admit(&peer)?;
-    }
-    let (acceptor, answer) = Acceptor::new(&frame, &shared.terms(other));
+    let verdict = match shared.links.verdict(&peer) {
+        _ if is_voters_query => Verdict::Free,
+        // The successor of a process that is shutting down only has to wait.
+        Verdict::Taken if is_shutting_down(&shared.image.load(), other) => Verdict::Contested,
+        verdict => verdict,
+    };
+    let (acceptor, answer) = Acceptor::with_verdict(&frame, &shared.terms(other), verdict);
     write_short(stream, &answer).await?;
     let link = acceptor.on_proof(&read_short(stream).await?)?;
     if shared.is_stopping() {
@@ -237,6 +242,14 @@ async fn handshake<E: From<LinkEvent> + Send + 'static>(
         write_short(stream, &voters).await?;
         return Ok(None);
     }
+    if verdict != Verdict::Free {
+        shared
+            .links
+            .on_rejected(&peer, from.to_canonical(), verdict);
+        // A dialer of an earlier release does not understand the verdict.
+        refuse(shared.own_id(), Refusal::Twice(other), stream).await;
+        return Err(Failure::of_verdict(other, verdict));
+    }
     match (pairs::decides(shared.own_id(), other), link) {
         (true, None) => {
             let claim = shared.links.decide(&peer)?;
@@ -246,6 +259,11 @@ async fn handshake<E: From<LinkEvent> + Send + 'static>(
         (false, Some(link)) => Ok(Some((shared.links.obey(link, &peer)?, peer))),
         _ => Err(Refusal::Malformed("the wrong side assigned the connection number").into()),
     }
+}
+
+fn is_shutting_down(image: &MetadataImage, node: NodeId) -> bool {
+    let broker = image.broker(node);
+    broker.is_some_and(|broker| broker.in_controlled_shutdown)
 }
 
 #[cfg(test)]

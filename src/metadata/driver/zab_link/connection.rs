@@ -14,9 +14,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::LinkEvent;
 use super::frame::{self, FrameError};
+use super::links::Links;
 use super::outbound::{Closed, Limits, Outbound};
 use dohle_base::metrics::Metrics;
 use dohle_zab::codec;
+use dohle_zab::liveness::Liveness;
 
 /// A frame's buffer grows in steps of this size as its bytes arrive.
 const READ_STEP: usize = 64 << 10;
@@ -93,6 +95,7 @@ fn of_read(error: io::Error) -> Closed {
 /// The state of an established peer connection.
 pub(super) struct Connection<E> {
     pub(super) outbound: Outbound,
+    pub(super) links: Arc<Links>,
     pub(super) events: mpsc::Sender<E>,
     pub(super) limits: Limits,
     /// How long the peer may go without reading.
@@ -161,6 +164,11 @@ impl<E: From<LinkEvent>> Connection<E> {
             let mut body = body.freeze();
             let message =
                 codec::decode(&mut body).map_err(|error| Closed::Malformed(error.to_string()))?;
+            self.outbound.count_received();
+            if let Some(liveness) = Liveness::of(&message) {
+                self.links.on_liveness(&self.outbound, liveness);
+                continue;
+            }
             let event = LinkEvent::Message {
                 from: self.outbound.node(),
                 message,

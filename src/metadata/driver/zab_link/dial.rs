@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::connection::{self, Stream, read_short, write_short};
 use super::handshake::{Dialer, LinkId, Opening, Proven, Refusal, Terms, read_welcome};
+use super::incumbent::Verdict;
 use super::links::Claim;
 use super::outbound::Closed;
 use super::{Address, LinkEvent, LinkOptions, Shared, owner, pairs};
@@ -40,9 +41,22 @@ pub(super) enum Failure {
     TimedOut,
     #[error("too many peer handshakes in progress ({0})")]
     TooMany(usize),
+    #[error(
+        "another process with node.id {0} is still connected; waiting until it responds or times out"
+    )]
+    Contested(NodeId),
+    #[error("{}", Refusal::Twice(*.0))]
+    Taken(NodeId),
 }
 
 impl Failure {
+    pub(super) fn of_verdict(node: NodeId, verdict: Verdict) -> Self {
+        match verdict {
+            Verdict::Taken => Self::Taken(node),
+            Verdict::Contested | Verdict::Free => Self::Contested(node),
+        }
+    }
+
     /// The metric label.
     pub(super) fn label(&self) -> &'static str {
         match self {
@@ -52,6 +66,8 @@ impl Failure {
             Failure::Closed(closed) => closed.label(),
             Failure::TimedOut => "timeout",
             Failure::TooMany(_) => "too many",
+            Failure::Contested(_) => "too soon",
+            Failure::Taken(_) => "twice",
         }
     }
 
@@ -68,6 +84,7 @@ impl Failure {
 
     pub(super) fn is_passing(&self) -> bool {
         matches!(self, Failure::Refused(refusal) if refusal.is_passing())
+            || matches!(self, Failure::Contested(_))
     }
 
     /// Ranks how much the failure reveals about the dialed node. A response from a different node ranks lowest, because an old address may have been
@@ -228,8 +245,14 @@ async fn attempt<E: From<LinkEvent> + Send + 'static>(
         () = shared.links.wait(node, true) => return Ok(None),
     };
     let (peer, proven, mut stream) = introduced;
-    if let Err(refusal) = shared.links.admit(&peer) {
-        return Err(refuse(shared.own_id(), refusal, &mut stream).await);
+    if proven.verdict != Verdict::Free {
+        if proven.verdict == Verdict::Taken {
+            shared.links.duplicates.on_rejected_by(node);
+        }
+        // The peer challenges the other process only for an authenticated claimant.
+        let frame = proven.frame(LinkId::default());
+        in_time(async { Ok(write_short(&mut stream, &frame).await?) }).await?;
+        return Err(Failure::of_verdict(shared.own_id(), proven.verdict));
     }
     if decides {
         let claim = match shared.links.decide(&peer) {

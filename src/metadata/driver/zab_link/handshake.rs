@@ -22,6 +22,7 @@ use aws_lc_rs::hmac;
 use bytes::{Buf, BufMut};
 use uuid::Uuid;
 
+use super::incumbent::Verdict;
 use dohle_base::types::NodeId;
 use dohle_zab::Voters;
 use dohle_zab::admission::{self, Hello, PROTOCOL_VERSION};
@@ -47,6 +48,12 @@ const HAS_NEW_FLAG: u8 = 4;
 const IS_NEW: u8 = 8;
 /// The nonce starts with the cluster mark. The mark is placed in the nonce because earlier releases cannot parse a longer opening frame.
 const HAS_FOUNDING: u8 = 16;
+/// In ANSWER: the acceptor is connected to another process with the dialer's id, and will reject the dialer after its PROOF. A REFUSAL would not
+/// do, because it is not authenticated, and a starting node exits if its id is taken.
+const ID_IS_CONTESTED: u8 = 32;
+const ID_IS_TAKEN: u8 = 64;
+/// The position of the flags in an opening frame.
+const FLAGS_AT: usize = 1 + MAGIC.len() + 2 + 4;
 
 /// The secret that the nodes of an ensemble share.
 #[derive(Clone)]
@@ -228,7 +235,14 @@ impl Dialer {
         let proof = prove(&self.terms.secret, "dialer", &self.transcript);
         Ok(Introduced {
             theirs: peer,
-            next: Proven { proof },
+            next: Proven {
+                proof,
+                verdict: match signed_bytes.get(FLAGS_AT) {
+                    Some(flags) if flags & ID_IS_TAKEN != 0 => Verdict::Taken,
+                    Some(flags) if flags & ID_IS_CONTESTED != 0 => Verdict::Contested,
+                    _ => Verdict::Free,
+                },
+            },
         })
     }
 }
@@ -237,6 +251,8 @@ impl Dialer {
 #[derive(Debug)]
 pub struct Proven {
     proof: [u8; PROOF_LEN],
+    /// Whether the acceptor lets this process have its node id.
+    pub(super) verdict: Verdict,
 }
 
 impl Proven {
@@ -273,8 +289,19 @@ impl Acceptor {
 
     /// Takes the frame that `peek` has checked, and returns the ANSWER frame.
     pub fn new(frame: &[u8], terms: &Terms) -> (Self, Vec<u8>) {
+        Self::with_verdict(frame, terms, Verdict::Free)
+    }
+
+    pub(super) fn with_verdict(frame: &[u8], terms: &Terms, verdict: Verdict) -> (Self, Vec<u8>) {
         let mut transcript = frame.to_vec();
         let mut answer = opening_frame(ANSWER, terms);
+        if let Some(flags) = answer.get_mut(FLAGS_AT) {
+            *flags |= match verdict {
+                Verdict::Free => 0,
+                Verdict::Contested => ID_IS_CONTESTED,
+                Verdict::Taken => ID_IS_TAKEN,
+            };
+        }
         transcript.extend_from_slice(&answer);
         let proof = prove(&terms.secret, "acceptor", &transcript);
         transcript.extend_from_slice(&proof);

@@ -1,21 +1,30 @@
 //! The table of established peer connections, with at most one per pair of nodes.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use uuid::Uuid;
 
+use super::LinkOptions;
+use super::duplicates::Duplicates;
 use super::handshake::{LinkId, Opening, Refusal};
+use super::incumbent::{Incumbent, Verdict};
 use super::outbound::{Closed, Limits, Outbound};
 use super::pairs::{self, ConnectingPeer, Standing};
 use dohle_base::metrics::Metrics;
 use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
+use dohle_host::monotonic_clock;
+use dohle_zab::liveness::Liveness;
 
 #[derive(Debug)]
 pub(super) struct Links {
+    own: NodeId,
     limits: Limits,
+    /// How long a challenged process may stay silent before it loses its id.
+    patience_ms: i64,
+    pub(super) duplicates: Arc<Duplicates>,
     metrics: Arc<Metrics>,
     slots: Mutex<SmallMap<NodeId, Slot>>,
     /// Signaled whenever a connection opens or closes.
@@ -26,9 +35,6 @@ pub(super) struct Links {
 struct Slot {
     up: Option<ActiveConnection>,
     ended: LinkId,
-    /// The incarnation id of the peer process whose connection was replaced by the current one. That process has exited, unless two processes use the same node
-    /// id.
-    replaced: Option<Uuid>,
     /// Held by the connection whose events are being delivered, so that the next connection's events are delivered only afterward.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
@@ -36,6 +42,7 @@ struct Slot {
 #[derive(Debug)]
 struct ActiveConnection {
     standing: Standing,
+    incumbent: Incumbent,
     outbound: Outbound,
 }
 
@@ -61,8 +68,6 @@ impl Claim {
         let slot = slots.entry(node).or_default();
         if slot.up.take_if(|up| up.standing.link == link).is_some() {
             slot.ended = link;
-            // Admit the replaced process again: it may still be running, while the process that replaced it has exited.
-            slot.replaced = None;
             drop(slots);
             self.outbound.end(Closed::Stopping);
             self.links.metrics.zab_link_down();
@@ -72,19 +77,29 @@ impl Claim {
 }
 
 impl Slot {
-    /// Rejects a process whose connection was replaced. If it reconnects, two processes are running with the same node id.
-    fn refuse_replaced(&self, peer: &Opening) -> Result<(), Refusal> {
-        if self.replaced == Some(peer.hello.incarnation) {
-            return Err(Refusal::Twice(peer.hello.node));
+    fn verdict(&self, peer: &Opening) -> Verdict {
+        self.up.as_ref().map_or(Verdict::Free, |up| {
+            let (claimant, received) = (peer.hello.incarnation, up.outbound.received());
+            up.incumbent.verdict(claimant, received, monotonic_clock())
+        })
+    }
+
+    /// Another process may have connected or responded during the handshake. The peer retries, and then learns the verdict.
+    fn check_free(&self, peer: &Opening) -> Result<(), Refusal> {
+        match self.verdict(peer) {
+            Verdict::Free => Ok(()),
+            Verdict::Contested | Verdict::Taken => Err(Refusal::Duplicate),
         }
-        Ok(())
     }
 }
 
 impl Links {
-    pub(super) fn new(limits: Limits, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(own: NodeId, options: &LinkOptions, metrics: Arc<Metrics>) -> Self {
         Self {
-            limits,
+            own,
+            limits: options.limits,
+            patience_ms: i64::try_from(options.silence.as_millis()).unwrap_or(i64::MAX),
+            duplicates: Arc::default(),
             metrics,
             slots: Mutex::default(),
             changed: watch::Sender::new(()),
@@ -115,12 +130,50 @@ impl Links {
         while self.is_up(node) != up && changed.changed().await.is_ok() {}
     }
 
-    /// Rejects a replaced process during the handshake, while the peer can still receive the reason. After the handshake, the peer expects only ZAB
-    /// messages.
-    pub(super) fn admit(&self, peer: &Opening) -> Result<(), Refusal> {
+    /// Whether the peer's process may have the id that it claims. Changes nothing, so the peer need not be authenticated.
+    pub(super) fn verdict(&self, peer: &Opening) -> Verdict {
         let slots = self.slots.lock();
         let slot = slots.get(&peer.hello.node);
-        slot.map_or(Ok(()), |slot| slot.refuse_replaced(peer))
+        slot.map_or(Verdict::Free, |slot| slot.verdict(peer))
+    }
+
+    /// Called when an authenticated peer is rejected by `verdict`. Challenges the process that has its id.
+    pub(super) fn on_rejected(&self, peer: &Opening, address: IpAddr, verdict: Verdict) {
+        let (node, claimant) = (peer.hello.node, peer.hello.incarnation);
+        if verdict == Verdict::Taken {
+            self.duplicates.record(node, address);
+        }
+        let mut slots = self.slots.lock();
+        let Some(up) = slots.get_mut(&node).and_then(|slot| slot.up.as_mut()) else {
+            return;
+        };
+        let deadline = monotonic_clock().plus_ms(self.patience_ms);
+        let received = up.outbound.received();
+        if up
+            .incumbent
+            .on_rejected((claimant, verdict), received, deadline)
+        {
+            let challenge = Liveness::Challenge { claimant, address };
+            up.outbound.send(&challenge.to_message());
+        }
+    }
+
+    pub(super) fn on_liveness(&self, from: &Outbound, liveness: Liveness) {
+        match liveness {
+            Liveness::Challenge { claimant, address } => {
+                from.send(&Liveness::Alive { claimant }.to_message());
+                self.duplicates.record(self.own, address);
+            }
+            Liveness::Alive { claimant } => {
+                let mut slots = self.slots.lock();
+                let up = slots
+                    .get_mut(&from.node())
+                    .and_then(|slot| slot.up.as_mut());
+                if let Some(up) = up.filter(|up| up.standing.link == from.link()) {
+                    up.incumbent.on_alive(claimant);
+                }
+            }
+        }
     }
 
     /// Called on the node that chooses which connection to keep.
@@ -131,7 +184,7 @@ impl Links {
         };
         let mut slots = self.slots.lock();
         let slot = slots.entry(peer.hello.node).or_default();
-        slot.refuse_replaced(peer)?;
+        slot.check_free(peer)?;
         let standing = slot.up.as_ref().map(|up| up.standing);
         if !pairs::replaces(standing, newcomer) {
             return Err(Refusal::Duplicate);
@@ -144,7 +197,7 @@ impl Links {
     pub(super) fn obey(self: &Arc<Self>, link: LinkId, peer: &Opening) -> Result<Claim, Refusal> {
         let mut slots = self.slots.lock();
         let slot = slots.entry(peer.hello.node).or_default();
-        slot.refuse_replaced(peer)?;
+        slot.check_free(peer)?;
         Ok(self.establish_link(slot, link, peer))
     }
 
@@ -152,8 +205,6 @@ impl Links {
         let hello = &peer.hello;
         if let Some(before) = slot.up.take() {
             slot.ended = before.standing.link;
-            let incarnation = before.standing.incarnation;
-            slot.replaced = Some(incarnation).filter(|before| *before != hello.incarnation);
             before.outbound.end(Closed::Replaced);
             self.metrics.zab_link_down();
         }
@@ -164,6 +215,7 @@ impl Links {
                 link,
                 incarnation: hello.incarnation,
             },
+            incumbent: Incumbent::new(hello.incarnation),
             outbound: outbound.clone(),
         });
         self.metrics.zab_link_up();
@@ -173,46 +225,5 @@ impl Links {
             outbound,
             turn: Arc::clone(&slot.turn),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dohle_zab::{Hello, PROTOCOL_VERSION};
-
-    #[test]
-    fn of_two_servers_with_one_id_the_later_one_stays() {
-        let limits = Limits {
-            message_bytes: 1,
-            queue_bytes: 1,
-        };
-        let links = Arc::new(Links::new(limits, Arc::new(Metrics::new([]).unwrap())));
-        let opening = |incarnation| Opening {
-            hello: Hello {
-                version: PROTOCOL_VERSION,
-                cluster_id: None,
-                is_new: None,
-                founding: None,
-                node: NodeId(2),
-                directory: Uuid::nil(),
-                is_voter: true,
-                incarnation: Uuid::from_u128(incarnation),
-            },
-            to: NodeId(1),
-            ended: LinkId(0),
-            nonce: [0; 32],
-        };
-        let _first = links.obey(LinkId(1), &opening(1)).unwrap();
-        let _again = links.obey(LinkId(2), &opening(1)).unwrap();
-        let _second = links.obey(LinkId(3), &opening(2)).unwrap();
-        let refused = links.obey(LinkId(4), &opening(1)).unwrap_err();
-        assert_eq!(refused, Refusal::Twice(NodeId(2)));
-        assert_eq!(links.decide(&opening(1)).unwrap_err(), refused);
-        assert_eq!(links.admit(&opening(1)), Err(refused));
-        let third = links.decide(&opening(3)).unwrap();
-        assert!(links.admit(&opening(2)).is_err(), "both run");
-        drop(third);
-        assert!(links.obey(LinkId(5), &opening(2)).is_ok(), "it is alone");
     }
 }

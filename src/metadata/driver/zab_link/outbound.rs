@@ -3,6 +3,7 @@
 
 use std::io::ErrorKind;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
@@ -89,6 +90,8 @@ struct Inner {
     queue: Mutex<Queue>,
     filled: Notify,
     closed: watch::Sender<bool>,
+    /// The number of messages that have arrived on the connection.
+    received: AtomicU64,
     metrics: Arc<Metrics>,
 }
 
@@ -112,6 +115,7 @@ impl Outbound {
             queue: Mutex::default(),
             filled: Notify::new(),
             closed: watch::Sender::new(false),
+            received: AtomicU64::new(0),
             metrics,
         }))
     }
@@ -122,6 +126,14 @@ impl Outbound {
 
     pub(super) fn link(&self) -> LinkId {
         self.0.link
+    }
+
+    pub(super) fn count_received(&self) {
+        self.0.received.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn received(&self) -> u64 {
+        self.0.received.load(Ordering::Relaxed)
     }
 
     /// Queues a message after all earlier ones. Does not block, and does not guarantee delivery.

@@ -30,7 +30,7 @@ pub fn decides(own: NodeId, other: NodeId) -> bool {
     own > other
 }
 
-/// Whether a new connection replaces the existing one.
+/// Whether a new connection replaces the existing one. Another process gets here only if `incumbent` has admitted it.
 pub fn replaces(standing: Option<Standing>, newcomer: ConnectingPeer) -> bool {
     standing.is_none_or(|standing| {
         standing.incarnation != newcomer.incarnation || standing.link == newcomer.ended

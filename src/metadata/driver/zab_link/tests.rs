@@ -412,20 +412,69 @@ async fn a_node_with_the_disk_id_of_a_connected_voter_is_refused() {
 }
 
 #[tokio::test]
-async fn of_two_with_one_id_the_first_hears_why_it_is_out_and_is_back_when_the_second_has_ended() {
-    let mut one = Server::start(1).await;
-    let mut first = Server::with(hello(2, 1), options()).await;
-    first.dial(&[&one]);
-    linked(&mut first, &mut one).await;
+async fn a_running_process_keeps_its_id_until_it_exits() {
+    for (id, peer_id) in [(2, 1), (1, 2)] {
+        let mut peer = Server::start(peer_id).await;
+        let mut first = Server::with(hello(id, 1), options()).await;
+        first.dial(&[&peer]);
+        let (to_peer, _) = linked(&mut first, &mut peer).await;
+        let mut second = Server::with(hello(id, 2), options()).await;
+        second.dial(&[&peer]);
+        second.refused_for("two running processes use").await;
+        peer.refused_for("two running processes use").await;
+        let rejected_by = |server: &Server| *server.link.duplicates.rejected_by().borrow();
+        assert_eq!(rejected_by(&second), Some(peer.node));
+        assert_eq!(rejected_by(&first), None);
+        for server in [&first, &peer] {
+            assert_eq!(server.link.duplicates.recent()[0].node, NodeId(id));
+        }
+        to_peer.send(&message(1));
+        assert_eq!(peer.received().await, message(1));
+        first.link.close().await;
+        second.connected(peer_id).await;
+    }
+}
+
+#[tokio::test]
+async fn a_silent_process_loses_its_id() {
+    let silence = Duration::from_millis(300);
+    let mut one = Server::with(
+        hello(1, 1),
+        LinkOptions {
+            silence,
+            ..options()
+        },
+    )
+    .await;
+    let _silent = by_hand(&one, hello(2, 1)).await;
+    one.connected(2).await;
     let mut second = Server::with(hello(2, 2), options()).await;
     second.dial(&[&one]);
+    second.refused_for("is still connected").await;
     second.connected(1).await;
-    first.disconnected(1).await;
-    first
-        .refused_for("rejected by the peer: node 1: two running processes use node.id 2")
-        .await;
-    second.link.close().await;
-    first.connected(1).await;
+    assert_eq!(*second.link.duplicates.rejected_by().borrow(), None);
+    assert_eq!(one.link.duplicates.recent(), []);
+}
+
+#[tokio::test]
+async fn a_stranger_cannot_report_a_duplicate() {
+    let (mut one, mut two) = (Server::start(1).await, Server::start(2).await);
+    two.dial(&[&one]);
+    linked(&mut two, &mut one).await;
+    let secret = Some(Secret::new(b"marlin"));
+    let mut stranger = Server::with(
+        hello(2, 2),
+        LinkOptions {
+            secret,
+            ..options()
+        },
+    )
+    .await;
+    stranger.dial(&[&one]);
+    for _ in 0..3 {
+        stranger.refused_for("a different secret").await;
+    }
+    assert!(one.link.duplicates.recent().is_empty() && two.link.duplicates.recent().is_empty());
 }
 
 /// Sends the bytes, and expects the node to close the connection.

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use super::driver::Driver;
-use super::{Message, ZabPeerError};
+use super::{Message, MetadataHandle, ZabPeerError};
+use crate::zab_link::duplicates::Duplicates;
 use crate::zab_link::{Address, Identity, LinkError, LinkEvent, ZabLink};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
@@ -22,6 +23,13 @@ impl From<LinkEvent> for Message {
     }
 }
 
+impl MetadataHandle {
+    /// `None` if this node has no peer connections, so that no other node can join it.
+    pub fn duplicates(&self) -> Option<&Duplicates> {
+        self.status.duplicates.get().map(Arc::as_ref)
+    }
+}
+
 impl Driver {
     /// Starts the peer connections, if they are configured.
     pub(super) async fn link(&mut self, events: mpsc::Sender<Message>) -> Result<(), LinkError> {
@@ -30,6 +38,8 @@ impl Driver {
             let image = Arc::clone(&self.published);
             let links = ZabLink::start(options, self.identity(), image, events, metrics).await?;
             links.supervisor.report_to(&self.supervisor);
+            let duplicates = &self.status.duplicates;
+            duplicates.get_or_init(|| Arc::clone(&links.duplicates));
             self.links = Some(links);
         }
         Ok(())

@@ -1,11 +1,12 @@
 //! The ZAB peer's state as published to other threads: a recent snapshot, and the nodes that have been voters since startup.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 
+use crate::zab_link::duplicates::Duplicates;
 use dohle_base::types::NodeId;
 use dohle_controller::placement::BrokerWeights;
 use dohle_controller::releases::ReleaseObstacle;
@@ -17,6 +18,8 @@ pub(super) struct Watched {
     voters: Mutex<BTreeSet<NodeId>>,
     /// The balancer writes these weights, and the metadata thread reads them.
     pub(super) broker_weights: ArcSwap<BrokerWeights>,
+    /// Set when the peer connections start.
+    pub(super) duplicates: OnceLock<Arc<Duplicates>>,
     pub(super) release_obstacle: Mutex<Option<ReleaseObstacle>>,
 }
 

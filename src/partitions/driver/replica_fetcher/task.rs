@@ -23,6 +23,7 @@ use crate::partition::Partition;
 use dohle_base::memory::{Purpose, budget};
 use dohle_base::metrics::events::{Event, FetcherId};
 use dohle_base::state_machine::Tick;
+use dohle_base::types::Zxid;
 use dohle_host::task::spawn_blocking;
 use dohle_host::timer::Timer;
 use dohle_host::{long_work, monotonic_clock};
@@ -60,6 +61,8 @@ pub(super) struct Task {
     /// The partitions whose logs may no longer end at their fetch positions.
     feed: ChangeFeed,
     connection: Option<BrokerConnection>,
+    /// The broker epoch of the leader's process, when the connection was last used.
+    leader_process: Option<Zxid>,
     interrupts: InterruptSupport,
     /// The leader is unreachable, and that has been logged.
     unreachable: bool,
@@ -88,6 +91,7 @@ impl Task {
             flush_timer: Timer::default(),
             feed: ChangeFeed::new(Interest::Position),
             connection: None,
+            leader_process: None,
             interrupts: InterruptSupport::Unknown,
             unreachable: false,
             to_recopy: Vec::new(),
@@ -125,6 +129,7 @@ impl Task {
                 .partitions
                 .events
                 .emit(|| Event::FetcherLag(self.metrics_id(), self.fetcher.max_lag()));
+            self.leave_replaced_process();
             if self.connection.is_none() {
                 self.forget_leader_support();
             }
@@ -339,7 +344,20 @@ impl Task {
         more
     }
 
+    /// A leader's process that another one has replaced may still be running, and would keep the connection open.
+    fn leave_replaced_process(&mut self) {
+        let image = self.parts.metadata.peek_image();
+        let process = image.broker(self.id.leader).map(|leader| leader.epoch);
+        if std::mem::replace(&mut self.leader_process, process) != process
+            && self.connection.take().is_some()
+        {
+            self.fetcher.begin_again();
+        }
+    }
+
     fn lose_connection(&mut self, error: &ConnectionError) {
+        let failures = &self.parts.partitions.connection_failures;
+        failures.add(self.id.leader);
         if !std::mem::replace(&mut self.unreachable, true) {
             dohle_base::warn!(leader = self.id.leader.0, %error, "cannot fetch from the leader; retrying until it responds or leadership changes");
         }

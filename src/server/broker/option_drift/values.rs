@@ -9,6 +9,7 @@ use dohle_base::cold::CollectMap;
 use dohle_base::config::{BrokerConfig, ConfigOverrides, topic};
 use dohle_base::types::NodeId;
 use dohle_controller::records::ConfigResourceType;
+use dohle_controller::vetting::Objection;
 use dohle_explain::options::{Difference, Subject};
 
 const MIN_ISR: &str = "min.insync.replicas";
@@ -137,6 +138,11 @@ fn dynamic<'a>(inputs: &Inputs<'a>, id: NodeId, name: &str) -> Option<(String, &
     own.or_else(|| Some(("broker".to_owned(), of("")?)))
 }
 
+/// Whether the broker applies the others' retention instead of its own. It is then reported as suspect.
+fn is_raised(inputs: &Inputs<'_>, id: NodeId, name: &str) -> bool {
+    matches!(inputs.image.objection(id), Some(Objection::Deletes(all)) if all.iter().any(|raised| raised.option == name))
+}
+
 fn uses(inputs: &Inputs<'_>, users: Users, id: NodeId, options: &NodeOptions) -> bool {
     match users {
         Users::Voters => inputs.voters.contains(id),
@@ -208,7 +214,7 @@ fn disagreement(inputs: &Inputs<'_>, rule: &Rule, default: &str) -> Option<Diffe
         let set = options.values.get(name).map(String::as_str);
         let is_user = uses(inputs, users, *id, options);
         let counts = is_user || set.is_some() && is_relevant(inputs, rule, *id, options);
-        if counts && dynamic(inputs, *id, name).is_none() {
+        if counts && dynamic(inputs, *id, name).is_none() && !is_raised(inputs, *id, name) {
             let value = set.unwrap_or(default);
             by_value.entry(value).or_default().insert(*id);
             applied.extend(is_user.then_some((*id, value)));

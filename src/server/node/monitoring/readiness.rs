@@ -34,6 +34,7 @@ pub struct Readiness {
     phase: AtomicU8,
     lacks_topics: AtomicBool,
     lacks_capacity: AtomicBool,
+    lacks_listener: AtomicBool,
     pub recovery: Arc<RecoveryProgress>,
     partitions: OnceLock<Weak<Partitions>>,
     metadata: OnceLock<MetadataHandle>,
@@ -69,6 +70,11 @@ impl Readiness {
         self.lacks_capacity.store(is_waiting, Ordering::Release);
     }
 
+    /// Sets whether a listener that clients need is not open.
+    pub fn wait_for_listener(&self, is_waiting: bool) {
+        self.lacks_listener.store(is_waiting, Ordering::Release);
+    }
+
     /// Adds the state of the log directories to the report.
     pub fn show_log_dirs(&self, partitions: &Arc<Partitions>) {
         // A node has the same partition table for its whole lifetime.
@@ -91,6 +97,7 @@ impl Readiness {
         match status(self.phase(), contact.unwrap_or_default()) {
             _ if self.supervisor.failure().is_some() => "internal error",
             _ if self.lacks_capacity.load(Ordering::Acquire) => "over partition capacity",
+            READY if self.lacks_listener.load(Ordering::Acquire) => "without a listener",
             READY if self.has_degraded_disk() => "stalled disk",
             READY if self.lacks_topics.load(Ordering::Acquire) => "waiting for declared topics",
             status => status,

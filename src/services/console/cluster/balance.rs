@@ -52,6 +52,7 @@ fn template(
         spread,
         overview,
         leaders,
+        ..
     }: &Status,
 ) -> Markup {
     html! { div id="balance" data-refresh {

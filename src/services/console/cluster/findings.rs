@@ -28,6 +28,7 @@ use dohle_explain::broker::{self, BrokerFacts};
 use dohle_explain::damage::DamagedReplica;
 use dohle_explain::options::Subject;
 use dohle_explain::partition::{self, PartitionFacts};
+use dohle_explain::suspects::Slip;
 use dohle_explain::{Answer, Finding, client, cluster, damage, disk, group, retention};
 use dohle_host::task::spawn_blocking;
 use dohle_net::http_gate::CONSOLE_READ;
@@ -191,6 +192,11 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
     let findings = with_damage(viewer, damaged, findings);
     let findings = facts::with_low_space(&client, &brokers, &disks.0, findings).await;
     let findings = facts::with_clocks(&client, &brokers, findings).await;
+    let is_selected = |slip: &Slip| match slip.shows_options {
+        true => is_visible(&Subject::Options),
+        false => is_visible(&Subject::Voters),
+    };
+    let findings = facts::with_suspects(&client, &brokers, &is_selected, findings).await;
     let findings = facts::with_stalled_disks(&client, &brokers, findings).await;
     let mut findings = facts::with_memory(
         &client,

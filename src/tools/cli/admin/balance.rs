@@ -53,12 +53,16 @@ pub(crate) fn drain(
     let path = format!("/balance/draining/{node}");
     admin_http::log_in(config, user)?;
     let find = |shown: Spread| shown.brokers.into_iter().find(|broker| broker.id == node);
-    let was_draining = find(fetch(config)?.spread).is_some_and(|broker| broker.draining);
+    let status = fetch(config)?;
+    let was_draining = find(status.spread).is_some_and(|broker| broker.draining);
     if cancel {
         // Send the request even if the node reports no drain, because its metadata may be stale.
         admin_http::changed(config, &format!("DELETE {path}"), user)?;
         println_line(&match was_draining {
             true => format!("drain canceled; node {node} accepts replicas again"),
+            false if status.removed.contains(&node) => {
+                format!("node {node} was removed from the cluster, and now accepts replicas again")
+            }
             false => format!("node {node} was not being drained; nothing to cancel"),
         });
         return Ok(());

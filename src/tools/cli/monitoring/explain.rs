@@ -129,6 +129,8 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
             let findings = broker::offer_drains(&facts::drainable(client, &found).await, findings);
             let findings = facts::with_low_space(client, &found, &[], findings).await;
             let findings = facts::with_clocks(client, &found, findings).await;
+            let findings =
+                facts::with_suspects(client, &found, &|slip| slip.node == id, findings).await;
             let mut findings = facts::with_stalled_disks(client, &found, findings).await;
             findings.extend(facts::slow_replicas(client, Some(id)).await);
             let mut findings = facts::with_memory(client, &found, &|_, _| true, findings).await;
@@ -238,6 +240,7 @@ pub(crate) async fn whole_cluster(client: &Client) -> Result<Answer, Failure> {
     let findings = facts::with_low_space(client, &brokers, &disks.0, findings).await;
     let findings = facts::with_retention_hold(client, findings).await;
     let findings = facts::with_clocks(client, &brokers, findings).await;
+    let findings = facts::with_suspects(client, &brokers, &|_| true, findings).await;
     let findings = facts::with_stalled_disks(client, &brokers, findings).await;
     let mut findings = facts::with_memory(client, &brokers, &|_, _| true, findings).await;
     findings.extend(

@@ -216,7 +216,7 @@ fn next_replica(
     };
     let load = |id| image.load(id).replicas + given.get(&id).copied().unwrap_or(0);
     let free = image.brokers().filter(|broker| {
-        broker.is_active()
+        image.is_proved(broker.id)
             && broker.takes_replicas()
             && !replicas.contains(&broker.id)
             && max_replicas

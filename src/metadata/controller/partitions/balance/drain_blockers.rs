@@ -121,9 +121,17 @@ fn next_step(image: &MetadataImage, stuck: &[(TopicId, PartitionId)]) -> String 
         let mut others = image
             .brokers()
             .filter(|broker| !state.replicas.contains(&broker.id));
+        let mut suspects = image.lasting_objections();
+        if let Some((id, objection)) = suspects.find(|(id, _)| !state.replicas.contains(id)) {
+            return format!(
+                "No replica moves to a suspect broker: {}. To resolve this, {}",
+                objection.cause(id),
+                objection.remedy(id)
+            );
+        }
         // Only partition capacity keeps the plan from using such a broker.
         if others.any(|broker| {
-            broker.is_active()
+            image.is_proved(broker.id)
                 && broker.takes_replicas()
                 && Capacity::of(image, broker.id).is_some()
         }) {

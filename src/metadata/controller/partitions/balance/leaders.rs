@@ -107,7 +107,11 @@ impl Spread<'_> {
             }
             for (to, member) in self.members.iter().enumerate() {
                 let known = to == from || came_from.get(to).is_none_or(Option::is_some);
-                if member.stays && !known && turns.find(self, at, to).is_some() {
+                if member.stays
+                    && !member.is_suspect
+                    && !known
+                    && turns.find(self, at, to).is_some()
+                {
                     if let Some(before) = came_from.get_mut(to) {
                         *before = Some(at);
                     }

@@ -327,7 +327,7 @@ impl ClusterLoad {
         let levels = self.usage.iter_mut().map(|(id, usage)| {
             let takes_part = image
                 .broker(*id)
-                .is_some_and(|broker| broker.takes_replicas());
+                .is_some_and(|broker| broker.takes_replicas() && !image.is_suspect(*id));
             (
                 level(usage),
                 self.disks

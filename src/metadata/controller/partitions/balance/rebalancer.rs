@@ -11,7 +11,7 @@ use super::imbalance::Imbalances;
 use super::load::{ClusterLoad, Goal, Round};
 use super::overview::{BrokerUsage, Cause, Overview};
 use super::reports::{NoReport, ReportRequest};
-use super::rollout::{Rollout, cancel_moves_without_space};
+use super::rollout::{Rollout, cancel_moves_to_suspects, cancel_moves_without_space};
 use super::weighted::{self, Request};
 use super::{Scope, emptied, steps};
 use crate::brokers::capacity::{Capacity, admin_only_brokers};
@@ -184,6 +184,7 @@ impl Rebalancer {
         let has_fresh_sizes = std::mem::take(&mut self.has_fresh_sizes);
         self.observe(inputs, &mut actions);
         actions.commands.extend(self.cancel_moves(inputs));
+        actions.commands.extend(cancel_moves_to_suspects(image));
         if self.without_space + self.without_capacity > 0
             && steps::task(image, inputs.gone, true).is_none()
         {
@@ -351,7 +352,7 @@ impl Rebalancer {
                 (
                     broker.id,
                     broker.rack.clone(),
-                    broker.is_active() && broker.takes_replicas(),
+                    image.is_proved(broker.id) && broker.takes_replicas(),
                     broker.unsettled,
                 )
             })),
@@ -519,6 +520,13 @@ impl Rebalancer {
             NoReport::Unsupported => format!("Broker {id} does not support load reports. Balancing uses only counts until it is upgraded."),
             NoReport::Unreachable => format!("Broker {id} did not send its load report. Balancing uses only counts until it does."),
         }));
+        notes.extend(inputs.image.lasting_objections().map(|(id, objection)| {
+            format!(
+                "No replica or leadership moves to a suspect broker: {}. To resolve this, {}.",
+                objection.cause(id),
+                objection.remedy(id)
+            )
+        }));
         notes.extend(
             admin_only_brokers(inputs.image)
                 .map(|(id, _)| super::drain_blockers::admin_only_note(id)),
@@ -564,10 +572,10 @@ impl Rebalancer {
     }
 }
 
-/// A broker that is down has missed the rebalance. It is marked as unsettled first, so that its return starts another.
+/// A broker that is down or suspect has missed the rebalance. It is marked as unsettled first, so that its return starts another.
 fn end_requested_rebalance(image: &MetadataImage, emptied: &BTreeSet<NodeId>) -> Command {
     let missed = image.brokers().filter(|broker| {
-        !broker.is_active()
+        !image.is_proved(broker.id)
             && !broker.unsettled
             && broker.takes_replicas()
             && !emptied.contains(&broker.id)
@@ -575,10 +583,7 @@ fn end_requested_rebalance(image: &MetadataImage, emptied: &BTreeSet<NodeId>) ->
     let mut ids: Vec<NodeId> = missed.map(|broker| broker.id).collect();
     let unsettled = Some(!ids.is_empty());
     if ids.is_empty() {
-        let settled = image
-            .brokers()
-            .filter(|broker| broker.unsettled && broker.is_active());
-        ids.extend(settled.map(|broker| broker.id));
+        ids.extend(steps::awaiting_share(image));
     }
     Command::MarkBrokers(MarkBrokers {
         ids,

@@ -313,6 +313,28 @@ pub(super) fn cancel_moves_without_space(
             }
         }
     }
+    cancellation(partitions)
+}
+
+/// Cancels the moves after which only suspect brokers could lead. Other moves to such a broker keep their progress.
+pub(super) fn cancel_moves_to_suspects(image: &MetadataImage) -> Option<Command> {
+    let mut suspects = image.lasting_objections();
+    suspects.find(|(id, _)| image.load(*id).replicas > 0)?;
+    let mut partitions = Vec::new();
+    for topic in image.topics() {
+        let endangered = topic.partitions().filter(|(_, state)| {
+            may_cancel(state) && target_replicas(state).all(|id| image.is_suspect(id))
+        });
+        partitions.extend(endangered.map(|(partition, _)| Reassignment {
+            topic: topic.name.to_string(),
+            partition,
+            replicas: None,
+        }));
+    }
+    cancellation(partitions)
+}
+
+fn cancellation(partitions: Vec<Reassignment>) -> Option<Command> {
     (!partitions.is_empty()).then_some(Command::AlterReassignments(AlterReassignments {
         partitions,
         allow_replication_factor_change: false,

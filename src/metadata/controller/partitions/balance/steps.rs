@@ -29,6 +29,14 @@ pub(super) fn drained_brokers(image: &MetadataImage) -> BTreeSet<NodeId> {
         .collect()
 }
 
+/// The unsettled brokers that can receive their share now.
+pub(super) fn awaiting_share(image: &MetadataImage) -> impl Iterator<Item = NodeId> {
+    let unsettled = image.brokers().filter(|broker| broker.unsettled);
+    unsettled
+        .map(|broker| broker.id)
+        .filter(|id| image.is_proved(*id))
+}
+
 /// Returns a task if a broker is new or has changed racks, or if a broker to be drained still has replicas. `gone` lists brokers that are not
 /// expected to return. If `enabled` is false, only work that a user requested counts.
 pub fn task(image: &MetadataImage, gone: &BTreeSet<NodeId>, enabled: bool) -> Option<Task> {
@@ -38,8 +46,8 @@ pub fn task(image: &MetadataImage, gone: &BTreeSet<NodeId>, enabled: bool) -> Op
     }
     let full = |id: &NodeId| image.load(*id).replicas > 0;
     let forgotten = image.loads.keys().any(|id| image.broker(*id).is_none());
-    let mut unsettled = image.brokers().filter(|b| b.unsettled && b.is_active());
-    let scope = if enabled && unsettled.any(|broker| !leaving.contains(&broker.id)) {
+    let mut unsettled = awaiting_share(image);
+    let scope = if enabled && unsettled.any(|id| !leaving.contains(&id)) {
         Scope::Everything
     } else if leaving.iter().any(full) || enabled && forgotten {
         Scope::Leaving
@@ -111,9 +119,8 @@ pub fn next(
             throttled: Some(true),
         }));
     } else if is_settled {
-        let settled = image.brokers().filter(|b| b.unsettled && b.is_active());
         commands.push(Command::MarkBrokers(MarkBrokers {
-            ids: settled.map(|broker| broker.id).collect(),
+            ids: awaiting_share(image).collect(),
             draining: None,
             unsettled: Some(false),
         }));

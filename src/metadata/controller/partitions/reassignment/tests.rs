@@ -230,3 +230,17 @@ fn a_cancellation_that_loses_records_is_an_unclean_election() {
         replayed.unclean
     );
 }
+
+#[test]
+fn an_unclean_election_of_the_whole_target_completes_the_reassignment() {
+    let mut image = cluster_of(&[(1, None), (2, None)]);
+    partition_of(&mut image, &[2], &[2], 2);
+    crate::testing::fence(&mut image, 2);
+    assert_eq!(reassign(&mut image, Some(&[1]), false), "ok");
+    let election = crate::command::ElectLeaders {
+        kind: crate::command::ElectionType::Unclean,
+        partitions: None,
+    };
+    run(&mut image, Command::ElectLeaders(election));
+    assert_eq!(state(&image), ([vec![1], vec![], vec![], vec![1]], 1));
+}

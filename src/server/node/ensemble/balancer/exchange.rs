@@ -112,7 +112,9 @@ async fn request_report(
 pub(super) async fn collect(node: &Arc<Node>, request: ReportRequest) -> Round {
     let (image, mut requests) = (node.metadata(), Vec::new());
     for broker in image.brokers() {
-        if broker.is_active() && (!broker.observes || image.load(broker.id).replicas > 0) {
+        // The plan needs no report from a broker that has no replicas and gets none.
+        let gets_none = broker.observes || image.is_suspect(broker.id);
+        if broker.is_active() && (!gets_none || image.load(broker.id).replicas > 0) {
             let id = broker.id;
             let report = tokio::time::timeout(REPORT_TIMEOUT, request_report(node, id, &request));
             requests.push(async move { (id, report.await.unwrap_or(Err(NoReport::Unreachable))) });

@@ -224,7 +224,7 @@ fn log_cancellations(command: &Command) {
             .iter()
             .filter(|entry| entry.replicas.is_none())
         {
-            dohle_base::warn!(topic = %canceled.topic, partition = %canceled.partition.0, "canceling a replica move: the destination lacks disk space");
+            dohle_base::warn!(topic = %canceled.topic, partition = %canceled.partition.0, "canceling a replica move: the destination lacks disk space, or is suspect");
         }
     }
 }

@@ -10,6 +10,7 @@ use dohle_base::cold::CollectMap;
 use dohle_base::types::PartitionId;
 use dohle_controller::balance::overview::Overview;
 use dohle_controller::brokers::capacity::admin_only_brokers;
+use dohle_controller::vetting::Objection;
 use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_metadata_driver::zab_peer::balance_status::{self, Spread};
 
@@ -23,6 +24,9 @@ pub struct Status {
     /// The number of partitions that each broker leads now. Empty if the node runs an earlier release.
     #[serde(default)]
     pub leaders: BTreeMap<i32, u32>,
+    /// The brokers that were unregistered, and get no replicas until their drain is canceled.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed: Vec<i32>,
 }
 
 impl Status {
@@ -66,10 +70,13 @@ impl Status {
         }
         // An admin-only broker leads nothing, even before the metadata says so.
         leaders.extend(admin_only_brokers(&image).map(|(id, _)| (id.0, 0)));
+        let objections = image.lasting_objections();
+        let removed = objections.filter(|(_, objection)| **objection == Objection::Removed);
         Self {
             spread,
             overview,
             leaders,
+            removed: removed.map(|(id, _)| id.0).collect(),
         }
     }
 

@@ -1,0 +1,73 @@
+//! The command with which a leader gives up the partitions whose followers cannot connect to it.
+//!
+//! The leader sends the command itself. A leader that has lost the controller too may still hold its lease, so only its fencing may replace it.
+//! A hand-over is a clean election, and the old leader stays in the ISR, because it may still be able to fetch.
+
+use minicbor::{Decode, Encode};
+
+use super::Suspicion;
+use crate::brokers::check_epoch;
+use crate::command::{ApiError, Command};
+use crate::decide::Settings;
+use crate::image::MetadataImage;
+use crate::partitions::partition_change::{Election, PartitionChange, Rules};
+use crate::records::Record;
+use crate::records::services::{ServiceRecord, command_for};
+use dohle_base::types::{NodeId, Zxid};
+
+#[derive(Debug, Clone, Copy, Encode, Decode)]
+pub struct HandOver {
+    #[n(0)]
+    broker: NodeId,
+    #[n(1)]
+    epoch: Zxid,
+}
+
+/// Names the command. No such record is stored.
+impl ServiceRecord for HandOver {
+    const NAME: &'static str = "broker.hand.over";
+    type Key = NodeId;
+}
+
+impl HandOver {
+    /// The command for this broker, if it would change a leader. Visits no partition unless a witness reports the broker.
+    pub fn due(image: &MetadataImage, broker: NodeId, settings: &Settings) -> Option<Command> {
+        image.connection_failures(broker).next()?;
+        let epoch = image.broker(broker)?.epoch;
+        let command = Self { broker, epoch };
+        let records = command.decide(image, settings).ok()?;
+        (!records.is_empty()).then(|| command_for::<Self>(&broker, &command))
+    }
+
+    pub(crate) fn decide(
+        self,
+        image: &MetadataImage,
+        settings: &Settings,
+    ) -> Result<Vec<Record>, ApiError> {
+        check_epoch(image, self.broker, self.epoch)?;
+        let mut records = Vec::new();
+        for topic in image.topics() {
+            let mut rules = None;
+            for (index, state) in topic.partitions() {
+                let is_reachable = |id| image.suspicion(state, id) < Suspicion::Unreachable;
+                if state.leader != self.broker || is_reachable(self.broker) {
+                    continue;
+                }
+                let rules = *rules.get_or_insert_with(|| Rules::of(image, settings, topic));
+                let serves = |id| image.may_lead(state, id) && is_reachable(id);
+                let mut change = PartitionChange::new(state, rules).with_preferences(image);
+                change.election = Election::Online;
+                if change.isr == [self.broker] {
+                    // The followers have dropped out already. An eligible one can lead only if the ISR is empty.
+                    change.isr.clear();
+                }
+                let record = change.decide(topic.id, index, &serves).filter(|record| {
+                    record.leader.is_some_and(|leader| leader != NodeId::NONE)
+                        && record.recovering != Some(true)
+                });
+                records.extend(record.map(Record::PartitionChange));
+            }
+        }
+        Ok(records)
+    }
+}

@@ -1,0 +1,106 @@
+//! The reasons why a broker is suspect, in the words of the log, `dohle explain` and `dohle balance`.
+
+use super::retention::Shortfall;
+use dohle_base::types::NodeId;
+
+/// Why the cluster moves nothing to a broker. If several apply, the first in this order counts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Objection {
+    /// No witness can connect to the broker's inter-broker listener. The fields are one witness's report.
+    Unreachable {
+        witness: NodeId,
+        address: String,
+        error: String,
+    },
+    /// The broker advertises another broker's address.
+    SharedAddress {
+        other: NodeId,
+        listener: String,
+        address: String,
+    },
+    /// The broker's static options would delete data that most other brokers keep.
+    Deletes(Vec<Shortfall>),
+    /// The broker was unregistered, and has returned with one of its old log directories.
+    Removed,
+    /// The broker has registered without replicas, and no witness has connected to it yet.
+    Unproved,
+}
+
+impl Objection {
+    /// The metric label.
+    pub fn label(&self) -> &'static str {
+        match self {
+            Self::Unreachable { .. } => "unreachable",
+            Self::SharedAddress { .. } => "shared address",
+            Self::Deletes(_) => "retention",
+            Self::Removed => "removed",
+            Self::Unproved => "unproved",
+        }
+    }
+
+    /// One clause that starts with "broker N".
+    pub fn cause(&self, broker: NodeId) -> String {
+        match self {
+            Self::Unreachable { address, .. } => {
+                format!("broker {broker} is unreachable at its advertised address {address}")
+            }
+            Self::SharedAddress {
+                other,
+                listener,
+                address,
+            } => format!(
+                "broker {broker} advertises the same address as broker {other}: {listener}://{address}"
+            ),
+            Self::Deletes(shortfalls) => format!(
+                "broker {broker} has options that would delete data that most other brokers keep: {}",
+                settings(shortfalls, |shortfall| &shortfall.own)
+            ),
+            Self::Removed => format!(
+                "broker {broker} was removed from the cluster, but has started again with its old log directory"
+            ),
+            Self::Unproved => format!("broker {broker} has not been reached by another broker yet"),
+        }
+    }
+
+    pub fn evidence(&self) -> Vec<String> {
+        let detail = match self {
+            Self::Unreachable { witness, error, .. } => {
+                Some(format!("connection from broker {witness}: {error}"))
+            }
+            Self::Deletes(shortfalls) => Some(format!(
+                "the broker applies {} instead",
+                settings(shortfalls, |shortfall| &shortfall.applied)
+            )),
+            Self::SharedAddress { .. } | Self::Removed | Self::Unproved => None,
+        };
+        let effect = "the cluster moves no replicas or leaderships to this broker".to_owned();
+        detail.into_iter().chain([effect]).collect()
+    }
+
+    pub fn remedy(&self, broker: NodeId) -> String {
+        match self {
+            Self::Unreachable { .. } => format!(
+                "correct advertised.listeners on broker {broker} and restart it, or repair the network between the brokers"
+            ),
+            Self::SharedAddress { .. } => {
+                "give each broker its own address in advertised.listeners, and restart the broker that you have changed".to_owned()
+            }
+            Self::Deletes(shortfalls) => format!(
+                "set {} on broker {broker}, and restart it. If you are changing the option on all brokers, continue: it takes effect when half of the others have it",
+                settings(shortfalls, |shortfall| &shortfall.usual)
+            ),
+            Self::Removed => format!(
+                "stop broker {broker} and unregister it again, or run `dohle drain {broker} --cancel` to return it to service"
+            ),
+            Self::Unproved => "wait a few seconds".to_owned(),
+        }
+    }
+}
+
+fn settings(shortfalls: &[Shortfall], value: fn(&Shortfall) -> &String) -> String {
+    let setting = |shortfall: &Shortfall| match value(shortfall).as_str() {
+        "" => format!("an empty {}", shortfall.option),
+        value => format!("{}={value}", shortfall.option),
+    };
+    Vec::from_iter(shortfalls.iter().map(setting)).join(", ")
+}

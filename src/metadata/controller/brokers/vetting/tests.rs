@@ -1,0 +1,414 @@
+use std::collections::BTreeSet;
+
+use uuid::Uuid;
+
+use super::hand_over::HandOver;
+use super::reachability::{ProbeError, Prober, REPORT_AFTER_MS};
+use super::retention::RetentionOptions;
+use super::*;
+use crate::balance::steps;
+use crate::command::*;
+use crate::testing::*;
+use dohle_base::config::{BrokerConfig, Origin};
+use dohle_base::state_machine::Tick;
+use dohle_base::types::PartitionId;
+
+type Options<'a> = &'a [(&'a str, &'a str)];
+
+const KEEP: Options = &[("log.retention.ms", "-1")];
+
+fn broker_at(id: i32, port: u16) -> RegisterBroker {
+    let mut command = registration(id, None);
+    command.endpoints[0].port = port;
+    command
+}
+
+fn start_as(image: &mut MetadataImage, mut command: RegisterBroker, options: Options) {
+    let mut config = BrokerConfig::default();
+    for (name, value) in options {
+        config.set_static(name, value, Origin::File).unwrap();
+    }
+    command.incarnation = Uuid::from_u128(5000 + u128::from(image.applied().0));
+    let own = RetentionOptions::of(&config, command.incarnation);
+    run(image, own.publish(image, command.id).unwrap());
+    let reply = run(image, Command::RegisterBroker(command));
+    assert_eq!(reply, Reply::RegisterBroker(Ok(())));
+}
+
+fn start(image: &mut MetadataImage, id: i32, options: Options) {
+    start_as(image, broker_at(id, 9000 + id as u16), options);
+}
+
+/// Three brokers, and the partition t-0 on all of them, led by broker 1.
+fn cluster(options: Options) -> MetadataImage {
+    let mut image = cluster_of(&[]);
+    (1..=3).for_each(|id| start(&mut image, id, options));
+    partition_of(&mut image, &[1, 2, 3], &[1, 2, 3], 1);
+    image
+}
+
+/// Lets the witnesses probe until they have reported the `unreachable` brokers.
+fn probe(image: &mut MetadataImage, witnesses: &[i32], unreachable: &[i32]) {
+    for witness in witnesses {
+        let mut prober = Prober::new(NodeId(*witness));
+        for now in [Tick(0), Tick(REPORT_AFTER_MS as u64)] {
+            for probe in prober.due(image, &BTreeSet::new(), now) {
+                let result = match unreachable.contains(&probe.broker.0) {
+                    true => Err(ProbeError {
+                        address: "nowhere:1".to_owned(),
+                        message: "refused".to_owned(),
+                    }),
+                    false => Ok(()),
+                };
+                prober.on_result(probe, result, now);
+            }
+        }
+        for command in prober.commands(image) {
+            assert_eq!(run(image, command), Reply::Done(Ok(())));
+        }
+    }
+}
+
+fn label(image: &MetadataImage, id: i32) -> &'static str {
+    image.objection(NodeId(id)).map_or("none", Objection::label)
+}
+
+fn state(image: &MetadataImage) -> &PartitionState {
+    image.partition("t", PartitionId(0)).unwrap()
+}
+
+fn is_rebalance_due(image: &MetadataImage) -> bool {
+    steps::task(image, &BTreeSet::new(), true).is_some()
+}
+
+fn reassign(image: &mut MetadataImage, to: &[i32], throttled: Option<bool>) -> bool {
+    let command = AlterReassignments {
+        partitions: vec![Reassignment {
+            topic: "t".to_owned(),
+            partition: PartitionId(0),
+            replicas: Some(to.iter().copied().map(NodeId).collect()),
+        }],
+        allow_replication_factor_change: true,
+        throttled,
+    };
+    run(image, Command::AlterReassignments(command)) == Reply::AlterReassignments(vec![Ok(())])
+}
+
+fn hand_over(image: &mut MetadataImage, id: i32) -> bool {
+    let command = HandOver::due(image, NodeId(id), &SETTINGS);
+    command.is_some_and(|command| run(image, command) == Reply::Done(Ok(())))
+}
+
+fn applied(image: &MetadataImage, id: i32) -> Vec<String> {
+    let Some(Objection::Deletes(shortfalls)) = image.objection(NodeId(id)) else {
+        return Vec::new();
+    };
+    let all = shortfalls.iter();
+    all.map(|raised| format!("{}={}", raised.option, raised.applied))
+        .collect()
+}
+
+#[test]
+fn a_new_broker_gets_its_share_once_a_witness_has_connected() {
+    let mut image = cluster(KEEP);
+    start(&mut image, 4, KEEP);
+    assert_eq!(label(&image, 4), "unproved");
+    assert!(!is_rebalance_due(&image) && image.lasting_objections().next().is_none());
+    probe(&mut image, &[4], &[]);
+    assert_eq!(label(&image, 4), "unproved", "it cannot prove itself");
+    probe(&mut image, &[2], &[]);
+    assert!(is_rebalance_due(&image) && image.is_witness(NodeId(4)));
+}
+
+#[test]
+fn brokers_of_an_earlier_release_need_and_give_no_proof() {
+    let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
+    partition_of(&mut image, &[1, 2, 3], &[1, 2, 3], 1);
+    start(&mut image, 4, &[]);
+    assert_eq!(label(&image, 4), "none");
+    probe(&mut image, &[4], &[]);
+    assert!(image.is_witness(NodeId(4)));
+    run(&mut image, Command::RegisterBroker(broker_at(5, 9005)));
+    assert_eq!(label(&image, 5), "unproved");
+    probe(&mut image, &[4], &[]);
+    assert_eq!(label(&image, 5), "none");
+}
+
+#[test]
+fn only_an_operator_moves_a_replica_to_an_unreachable_broker() {
+    let mut image = cluster(&[]);
+    start(&mut image, 4, &[]);
+    probe(&mut image, &[1, 2, 3], &[4]);
+    assert_eq!(label(&image, 4), "unreachable");
+    assert!(!is_rebalance_due(&image));
+    make(&mut image, vec![topic("new", 12, 3)]);
+    assert_eq!(image.load(NodeId(4)).replicas, 0);
+    make(&mut image, vec![topic("wide", 4, 4)]);
+    assert_eq!(image.load(NodeId(4)).preferred_leaders, 0);
+    assert!(!reassign(&mut image, &[1, 2, 4], Some(true)));
+    assert!(reassign(&mut image, &[1, 2, 4], None));
+
+    start(&mut image, 4, &[]);
+    assert_eq!(
+        label(&image, 4),
+        "unproved",
+        "the reports were about another process"
+    );
+}
+
+#[test]
+fn a_leader_hands_over_when_none_of_its_followers_can_connect() {
+    let mut image = cluster(&[]);
+    start(&mut image, 4, &[]);
+    probe(&mut image, &[1], &[]);
+    probe(&mut image, &[2], &[1]);
+    assert!(!hand_over(&mut image, 1));
+    probe(&mut image, &[3], &[1]);
+    assert_eq!(label(&image, 1), "none", "broker 4 can connect");
+    assert!(hand_over(&mut image, 1));
+    assert_eq!((state(&image).leader.0, state(&image).isr.len()), (2, 3));
+    run(&mut image, Command::RebalanceLeaders(10));
+    assert_eq!(state(&image).leader.0, 2);
+    probe(&mut image, &[3], &[]);
+    run(&mut image, Command::RebalanceLeaders(10));
+    assert_eq!(state(&image).leader.0, 1);
+}
+
+#[test]
+fn a_hand_over_is_never_unclean() {
+    let mut image = cluster_of(&[]);
+    (1..=3).for_each(|id| start(&mut image, id, &[]));
+    partition_of(&mut image, &[1, 2, 3], &[1], 1);
+    let unclean = Record::topic_config("t", "unclean.leader.election.enable", "true");
+    commit(&mut image, &[unclean]);
+    probe(&mut image, &[2, 3], &[1]);
+    assert!(!hand_over(&mut image, 1));
+
+    let mut change =
+        crate::records::PartitionChangeRecord::new(image.topic_id("t").unwrap(), PartitionId(0));
+    change.elr = Some([NodeId(3)].into_iter().collect());
+    let min_isr = Record::topic_config("t", "min.insync.replicas", "2");
+    commit(&mut image, &[min_isr, Record::PartitionChange(change)]);
+    assert!(hand_over(&mut image, 1));
+    assert_eq!(
+        (state(&image).leader.0, state(&image).recovering),
+        (3, false)
+    );
+}
+
+#[test]
+fn a_failover_uses_a_suspect_broker_as_the_last_choice() {
+    let mut image = cluster(KEEP);
+    start(&mut image, 2, &[]);
+    assert_eq!(applied(&image, 2), ["log.retention.ms=-1"]);
+    fence(&mut image, 1);
+    assert_eq!(state(&image).leader.0, 3);
+    fence(&mut image, 3);
+    assert_eq!(state(&image).leader.0, 2);
+    assert_eq!(
+        label(&image, 2),
+        "retention",
+        "stopped brokers keep their say"
+    );
+}
+
+#[test]
+fn only_an_operators_preferred_election_chooses_a_suspect_broker() {
+    let mut image = cluster(KEEP);
+    assert!(reassign(&mut image, &[2, 1, 3], None));
+    start(&mut image, 2, &[]);
+    run(&mut image, Command::RebalanceLeaders(10));
+    assert_eq!(state(&image).leader.0, 1);
+    let election = ElectLeaders {
+        kind: ElectionType::Preferred,
+        partitions: None,
+    };
+    run(&mut image, Command::ElectLeaders(election));
+    assert_eq!(state(&image).leader.0, 2);
+}
+
+#[test]
+fn a_broker_applies_the_retention_of_most_others() {
+    let table: [(Options, Options, &[&str]); 8] = [
+        (
+            &[("log.retention.hours", "1")],
+            &[("log.retention.ms", "3600000")],
+            &[],
+        ),
+        (&[], KEEP, &[]),
+        (
+            &[],
+            &[("log.retention.minutes", "5")],
+            &["log.retention.ms=604800000"],
+        ),
+        (
+            &[],
+            &[("log.retention.bytes", "1000")],
+            &["log.retention.bytes=-1"],
+        ),
+        (
+            &[("log.cleanup.policy", "compact")],
+            &[],
+            &["log.cleanup.policy="],
+        ),
+        (
+            &[],
+            &[("log.cleanup.policy", "delete,compact")],
+            &["log.cleanup.policy=delete"],
+        ),
+        (&[("log.cleanup.policy", "compact,delete")], &[], &[]),
+        (
+            &[("offsets.retention.minutes", "50000")],
+            &[],
+            &["offsets.retention.minutes=50000"],
+        ),
+    ];
+    for (usual, own, expected) in table {
+        let mut image = cluster(usual);
+        start(&mut image, 3, own);
+        assert_eq!(applied(&image, 3), expected, "{own:?}");
+        assert_eq!([1, 2].map(|id| label(&image, id)), ["none"; 2], "{own:?}");
+    }
+}
+
+#[test]
+fn a_rolling_change_of_the_retention_takes_effect_with_half_of_the_others() {
+    let mut image = cluster(KEEP);
+    start(&mut image, 1, &[]);
+    assert_eq!(label(&image, 1), "retention");
+    start(&mut image, 2, &[]);
+    assert!(image.lasting_objections().next().is_none());
+}
+
+#[test]
+fn new_brokers_cannot_outvote_the_old_ones() {
+    let mut image = cluster(KEEP);
+    (4..=9).for_each(|id| start(&mut image, id, &[]));
+    probe(&mut image, &[1, 2, 3, 4, 5], &[]);
+    assert!((4..=9).all(|id| label(&image, id) == "retention"));
+}
+
+#[test]
+fn a_dynamic_config_is_the_operators_choice() {
+    let mut image = cluster(&[]);
+    let set = |image: &mut MetadataImage, broker: &str, value: &str| {
+        let kind = ConfigResourceType::Broker;
+        commit(
+            image,
+            &[Record::config(kind, broker, "log.retention.ms", value)],
+        );
+    };
+    set(&mut image, "1", "5");
+    assert_eq!(label(&image, 1), "none");
+    set(&mut image, "1", "-1");
+    set(&mut image, "2", "-1");
+    assert_eq!(applied(&image, 3), ["log.retention.ms=-1"]);
+    set(&mut image, "", "5");
+    assert_eq!(label(&image, 3), "none");
+}
+
+#[test]
+fn the_retention_of_release_0_5_counts() {
+    let mut image = cluster_of(&[(1, None), (2, None)]);
+    for id in [1, 2] {
+        // The CBOR of `node.options` with only log.retention.ms=-1.
+        let value = "iQH19PSg9GChcGxvZy5yZXRlbnRpb24ubXNiLTGA";
+        let name = format!("service/node.options/{id}");
+        let kind = ConfigResourceType::Broker;
+        commit(
+            &mut image,
+            &[Record::config(kind, &name, "node.options", value)],
+        );
+    }
+    start(&mut image, 3, &[]);
+    assert_eq!(applied(&image, 3), ["log.retention.ms=-1"]);
+}
+
+#[test]
+fn a_copied_address_is_blamed_on_the_new_broker() {
+    let mut image = cluster(&[]);
+    start_as(&mut image, broker_at(4, 9001), &[]);
+    probe(&mut image, &[1, 2, 3], &[]);
+    assert_eq!(
+        [1, 4].map(|id| label(&image, id)),
+        ["none", "shared address"]
+    );
+    fence(&mut image, 1);
+    assert_eq!(label(&image, 4), "unproved", "it may be the successor");
+
+    let mut image = cluster(&[]);
+    start_as(&mut image, broker_at(3, 9001), &[]);
+    assert_eq!([1, 3].map(|id| label(&image, id)), ["shared address"; 2]);
+    probe(&mut image, &[1, 2], &[3]);
+    assert_eq!([1, 3].map(|id| label(&image, id)), ["none", "unreachable"]);
+}
+
+#[test]
+fn an_address_that_all_brokers_share_is_no_mistake() {
+    let mut image = cluster_of(&[]);
+    for id in 1..=4 {
+        start_as(&mut image, broker_at(id, 9092), &[]);
+        assert!(image.lasting_objections().next().is_none());
+    }
+}
+
+#[test]
+fn a_removed_broker_returns_only_by_command_or_with_a_new_disk() {
+    let mut removed = cluster(&[]);
+    start(&mut removed, 4, &[]);
+    run(&mut removed, Command::UnregisterBroker(NodeId(4)));
+
+    let mut image = removed.clone();
+    for _ in 0..2 {
+        start(&mut image, 4, &[]);
+        probe(&mut image, &[1, 4], &[]);
+        assert_eq!(label(&image, 4), "removed");
+    }
+    let cancel = MarkBrokers {
+        ids: vec![NodeId(4)],
+        draining: Some(false),
+        unsettled: None,
+    };
+    run(&mut image, Command::MarkBrokers(cancel));
+    probe(&mut image, &[1], &[]);
+    assert!(is_rebalance_due(&image));
+
+    let mut command = broker_at(4, 9004);
+    command.directories[0].0 = Uuid::from_u128(4444);
+    start_as(&mut removed, command, &[]);
+    assert_eq!(label(&removed, 4), "unproved");
+    run(&mut removed, Command::UnregisterBroker(NodeId(3)));
+    start(&mut removed, 3, &[]);
+    assert_eq!(label(&removed, 3), "none", "it still has replicas");
+}
+
+#[test]
+fn a_snapshot_has_the_same_verdicts() {
+    let mut image = cluster(KEEP);
+    start(&mut image, 4, &[]);
+    start(&mut image, 5, KEEP);
+    probe(&mut image, &[1, 2, 3], &[5]);
+    let loaded = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
+    assert_eq!(image.lasting_objections().count(), 2);
+    assert!(loaded.lasting_objections().eq(image.lasting_objections()));
+}
+
+#[test]
+fn a_healthy_cluster_sends_no_probes_and_one_failure_is_not_reported() {
+    let image = cluster(&[]);
+    let (mut prober, none) = (Prober::new(NodeId(1)), BTreeSet::new());
+    let probes = prober.due(&image, &none, Tick(0));
+    assert_eq!(probes.len(), 2);
+    assert_eq!(prober.due(&image, &none, Tick(1)), []);
+    for probe in probes {
+        prober.on_result(probe, Ok(()), Tick(2));
+    }
+    assert_eq!(prober.due(&image, &none, Tick(100_000)), []);
+    let probes = prober.due(&image, &BTreeSet::from([NodeId(2)]), Tick(100_000));
+    let error = ProbeError {
+        address: String::new(),
+        message: String::new(),
+    };
+    prober.on_result(probes[0], Err(error), Tick(200_000));
+    assert_eq!(prober.commands(&image), []);
+}

@@ -1,0 +1,234 @@
+//! A broker's part in `controller::vetting`: it publishes its retention, probes the other brokers, and reports suspect brokers and duplicate processes.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+use crate::registration::is_broker;
+use dohle_base::config::BrokerConfig;
+use dohle_base::metrics::{Samples, table};
+use dohle_base::types::NodeId;
+use dohle_controller::vetting::Objection;
+use dohle_controller::vetting::retention::RetentionOptions;
+use dohle_controller::{MetadataDelta, MetadataImage};
+use dohle_explain::suspects::Slip;
+use dohle_explain::{Finding, span};
+use dohle_host::monotonic_clock;
+use dohle_metadata_driver::zab_peer::MetadataHandle;
+use dohle_node::hooks::Hooks;
+use dohle_node::peer_requests::{PeerRequest, QueryHandler, Sender};
+use dohle_node::{Node, reachability};
+use dohle_security::authorizer::CLUSTER;
+use dohle_security::{Operation, ResourceType};
+use dohle_service::{Context, Service, Stop};
+
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+const PUBLISH_INTERVAL: Duration = Duration::from_secs(2);
+/// Covers the time in which the witnesses report a wrong address.
+const MAX_WAIT_FOR_PROOF: Duration = Duration::from_secs(3);
+const PROOF_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// `None` for a node that cannot lead beside another broker.
+pub(crate) fn own_retention(
+    config: &BrokerConfig,
+    metadata: &MetadataHandle,
+) -> Option<RetentionOptions> {
+    let takes_part =
+        metadata.duplicates().is_some() && is_broker(config) && config.observer_topics.is_none();
+    takes_part.then(|| RetentionOptions::of(config, metadata.incarnation()))
+}
+
+/// Failures are ignored: `Vetting` retries, and a controller of an early release rejects the record.
+pub(crate) async fn publish(metadata: &MetadataHandle, me: NodeId, own: Option<&RetentionOptions>) {
+    if let Some(command) = own.and_then(|own| own.publish(&metadata.image(), me)) {
+        let _ = metadata.submit(command).await;
+    }
+}
+
+/// Delays the readiness of a new broker, so that a drain or a rebalance that follows at once can use the broker.
+pub(crate) async fn wait_for_proof(node: &Node) {
+    let deadline = Instant::now() + MAX_WAIT_FOR_PROOF;
+    while node.metadata().objection(node.id) == Some(&Objection::Unproved)
+        && Instant::now() < deadline
+    {
+        sleep(PROOF_POLL_INTERVAL).await;
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Vetting {
+    brokers_changed: Arc<Notify>,
+}
+
+impl Service for Vetting {
+    fn hooks(&self, _config: &BrokerConfig, hooks: &mut Hooks) {
+        hooks.on_query(SlipQuery);
+    }
+
+    fn on_metadata(&self, _node: &Node, _image: &Arc<MetadataImage>, delta: &MetadataDelta) {
+        if !delta.brokers.is_empty() {
+            self.brokers_changed.notify_one();
+        }
+    }
+
+    fn start(&self, context: &Context) -> io::Result<Stop> {
+        let (node, changed) = (Arc::clone(&context.node), Arc::clone(&self.brokers_changed));
+        if node.metadata.duplicates().is_none() {
+            return Ok(Stop::default());
+        }
+        let mut shutdown = context.shutdown.clone();
+        let tasks = async move {
+            tokio::select! {
+                () = reachability::run(&node, &changed) => {}
+                () = keep_published(&node) => {}
+                () = log_objections(&node) => {}
+                _ = shutdown.wait_for(|stopping| *stopping) => {}
+            }
+        };
+        tokio::spawn(context.node.supervisor().until_shutdown("vetting", tasks));
+        Ok(Stop::default())
+    }
+
+    fn collect(&self, node: &Node, samples: &mut Samples) {
+        let image = node.metadata();
+        for (id, objection) in objections_to_report(node, &image) {
+            let labels = [&id.to_string(), objection.label()];
+            samples.push(table::SUSPECT_BROKER, &labels, 1.0);
+        }
+        let duplicates = node.metadata.duplicates().map(|all| all.recent());
+        for duplicate in duplicates.unwrap_or_default() {
+            samples.push(table::DUPLICATE_NODE, &[&duplicate.node.to_string()], 1.0);
+        }
+    }
+}
+
+/// Only the registered process may write the record, because an unregistration removes it.
+async fn keep_published(node: &Node) {
+    let own = own_retention(&node.config(), &node.metadata);
+    loop {
+        sleep(PUBLISH_INTERVAL).await;
+        let registered = node.metadata().broker(node.id).map(|own| own.incarnation);
+        if registered == Some(node.metadata.incarnation()) {
+            publish(&node.metadata, node.id, own.as_ref()).await;
+        }
+    }
+}
+
+/// A broker reports the objection to itself, and the active controller reports all.
+fn objections_to_report<'a>(
+    node: &Node,
+    image: &'a MetadataImage,
+) -> impl Iterator<Item = (NodeId, &'a Objection)> + use<'a> {
+    let (me, is_controller) = (node.id, node.controller_id() == node.id);
+    let objections = image.lasting_objections();
+    objections.filter(move |(id, _)| is_controller || *id == me)
+}
+
+async fn log_objections(node: &Node) {
+    let mut logged: BTreeMap<NodeId, String> = BTreeMap::new();
+    loop {
+        let (image, mut before) = (node.metadata(), std::mem::take(&mut logged));
+        for (id, objection) in objections_to_report(node, &image) {
+            let cause = objection.cause(id);
+            if before.remove(&id).as_ref() != Some(&cause) {
+                dohle_base::warn!(
+                    broker = id.0,
+                    %cause,
+                    evidence = %objection.evidence().join("; "),
+                    remedy = %objection.remedy(id),
+                    "broker is suspect"
+                );
+            }
+            logged.insert(id, cause);
+        }
+        for id in before.into_keys().filter(|id| image.is_proved(*id)) {
+            dohle_base::info!(broker = id.0, "broker is no longer suspect");
+        }
+        drop(image);
+        sleep(REPORT_INTERVAL).await;
+    }
+}
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct SlipQuery;
+
+impl PeerRequest for SlipQuery {
+    const NAME: &'static str = "diagnostics.suspects";
+    const TAG: i32 = dohle_explain::suspects::TAG;
+    type Response = Vec<Slip>;
+
+    fn decode(_: &[u8]) -> Option<Self> {
+        Some(Self)
+    }
+}
+
+impl QueryHandler for SlipQuery {
+    type Request = Self;
+
+    async fn respond(&self, node: &Node, sender: &dyn Sender, _: Self) -> Option<Vec<Slip>> {
+        if !sender.may(Operation::Describe, ResourceType::Cluster, CLUSTER) {
+            return None;
+        }
+        let mut slips = duplicate_processes(node);
+        slips.extend(suspect_brokers(&node.metadata()));
+        let may_see_options =
+            sender.may(Operation::DescribeConfigs, ResourceType::Cluster, CLUSTER);
+        slips.retain(|slip| may_see_options || !slip.shows_options);
+        Some(slips)
+    }
+}
+
+fn duplicate_processes(node: &Node) -> Vec<Slip> {
+    let recent = node.metadata.duplicates().map(|all| all.recent());
+    let slips = recent.into_iter().flatten().map(|duplicate| {
+        let (id, address) = (duplicate.node, duplicate.address);
+        let age_ms = monotonic_clock().0.saturating_sub(duplicate.seen_at.0);
+        let age = span(i64::try_from(age_ms).unwrap_or(i64::MAX));
+        let finding = Finding {
+            cause: format!("a second process with node.id {id} tried to join the cluster from {address}"),
+            evidence: vec![format!("the process was rejected {age} ago, because node {id} is running")],
+            next: format!(
+                "disable the service on {address}, or it can take the id when node {id} restarts. To add that machine, give it its own node.id and an empty log directory"
+            ),
+        };
+        Slip::new(id.0, finding)
+    });
+    slips.collect()
+}
+
+fn suspect_brokers(image: &MetadataImage) -> Vec<Slip> {
+    let objections = image.lasting_objections().map(|(id, objection)| Slip {
+        is_unreachable: matches!(objection, Objection::Unreachable { .. }),
+        shows_options: matches!(objection, Objection::Deletes(_)),
+        ..Slip::new(
+            id.0,
+            Finding {
+                cause: objection.cause(id),
+                evidence: objection.evidence(),
+                next: objection.remedy(id),
+            },
+        )
+    });
+    let partly_reachable = image.brokers().filter_map(|broker| {
+        let id = broker.id;
+        let failures = Vec::from_iter(image.connection_failures(id));
+        let address = failures.first()?.address;
+        let evidence = failures
+            .iter()
+            .map(|failure| format!("connection from broker {}: {}", failure.witness, failure.error));
+        let finding = Finding {
+            cause: format!("some brokers cannot connect to broker {id} at {address}"),
+            evidence: evidence.collect(),
+            next: format!(
+                "check the network, the name resolution and the inter-broker listener's options of these brokers, and advertised.listeners on broker {id}"
+            ),
+        };
+        let is_named = matches!(image.objection(id), Some(Objection::Unreachable { .. }));
+        (!is_named).then(|| Slip::new(id.0, finding))
+    });
+    objections.chain(partly_reachable).collect()
+}

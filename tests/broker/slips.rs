@@ -1,0 +1,182 @@
+//! Mistakes in how a node is configured or started, on real processes. Each must cost no record, and `dohle explain` must name it.
+
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
+use std::sync::Arc;
+
+use anyhow::ensure;
+use dohle_testkit::process::printed;
+use dohle_testkit::wait;
+use parking_lot::Mutex;
+
+use crate::process::{BINARY, BrokerProcess, free_address};
+
+fn voters<const N: usize>() -> String {
+    let voters = (1..=N).map(|id| format!("{id}@{}", free_address()));
+    format!("ensemble.voters={}", Vec::from_iter(voters).join(","))
+}
+
+/// Waits until a `dohle` command prints `expected`.
+fn await_output(broker: &BrokerProcess, line: &str, expected: &str) {
+    let found = wait::eventually(expected, || {
+        let arguments = line.split(' ').chain(["-b", broker.kafka.as_str()]);
+        let text = printed(Command::new(BINARY).args(arguments));
+        ensure!(text.contains(expected), "{text}");
+        Ok(())
+    });
+    found.unwrap();
+}
+
+fn await_log(broker: &BrokerProcess, expected: &str) {
+    wait::soon(expected, || Ok(broker.log().contains(expected))).unwrap();
+}
+
+#[test]
+fn a_second_process_with_a_running_brokers_id_exits() {
+    let voters = voters::<1>();
+    let first = BrokerProcess::start(&voters);
+    let mut original = BrokerProcess::start(&format!("node.id=2 {voters}"));
+    first.run("topics create orders --replicas 2", "created");
+    first.run("produce orders before", "");
+
+    let copy = BrokerProcess::spawn(&format!("node.id=2 {voters}"));
+    await_log(
+        &copy,
+        "dohle: the broker could not join its cluster: two running processes",
+    );
+    first.run("explain", "a second process with node.id 2 tried to join");
+    original.wait_for("/metrics", r#"dohle_duplicate_node{node="2"} 1"#);
+    first.wait_for("/ensemble", &original.kafka);
+    assert!(!original.log().contains("peer connection closed"));
+
+    original.restart(&format!("node.id=2 {voters}"));
+    original.wait_for("/health/in-sync", " 200 ");
+    original.run("consume orders --raw", "before\n");
+}
+
+#[test]
+fn a_broker_without_the_others_retention_keeps_their_records() {
+    let common = format!("{} log.retention.check.interval.ms=100", voters::<1>());
+    let first = BrokerProcess::start(&format!("{common} log.retention.ms=-1"));
+    first.run("topics create orders --partitions 2", "created");
+    first.run("produce orders old --partition 0", "");
+    let second = BrokerProcess::start(&format!("{common} node.id=2 log.retention.ms=1"));
+    first.run("explain", "broker 2 has options that would delete data");
+    first.wait_for(
+        "/metrics",
+        r#"dohle_suspect_broker{broker="2",reason="retention"} 1"#,
+    );
+    first.wait_for(
+        "/balance",
+        "No replica or leadership moves to a suspect broker",
+    );
+    await_log(&second, "broker is suspect");
+
+    first.run("reassign move orders --to 2", "");
+    await_output(&first, "topics describe orders --json", r#""leader":2"#);
+    second.run("topics create expiring --config retention.ms=1", "created");
+    second.run("reassign move expiring --to 2", "");
+    await_output(&second, "topics describe expiring --json", r#""leader":2"#);
+    second.run("produce expiring gone", "");
+    await_output(&second, "topics describe expiring --json", r#""start":1"#);
+    second.run("consume orders --raw", "old\n");
+
+    first.run("configs set broker/2 log.retention.ms=1", "");
+    await_log(&second, "broker is no longer suspect");
+    await_output(&second, "topics describe orders --json", r#""start":1"#);
+}
+
+/// Forwards connections to `target` until it is dropped.
+struct Relay {
+    address: String,
+    /// `None` once the relay is closed.
+    open: Arc<Mutex<Option<Vec<TcpStream>>>>,
+}
+
+impl Relay {
+    fn to(target: String) -> Self {
+        let listener = TcpListener::bind(free_address()).unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let open = Arc::new(Mutex::new(Some(Vec::new())));
+        let shared = Arc::clone(&open);
+        std::thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                let mut open = shared.lock();
+                let Some(open) = open.as_mut() else { return };
+                let Ok(server) = TcpStream::connect(&target) else {
+                    continue;
+                };
+                for (from, to) in [(&client, &server), (&server, &client)] {
+                    let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+                    std::thread::spawn(move || std::io::copy(&mut from, &mut to));
+                }
+                open.extend([client, server]);
+            }
+        });
+        Self { address, open }
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        for stream in self.open.lock().take().into_iter().flatten() {
+            let _ = stream.shutdown(std::net::Shutdown::Both);
+        }
+    }
+}
+
+/// With `min.insync.replicas=1`, the leader could instead remove its followers from the ISR, and would then have no successor.
+#[test]
+fn a_leader_that_its_followers_cannot_reach_hands_over() {
+    let common = format!("{} auto.rebalance.enable=false", voters::<1>());
+    let first = BrokerProcess::start(&common);
+    let _second = BrokerProcess::start(&format!("{common} node.id=2"));
+    let own = free_address();
+    let relay = Relay::to(own.clone());
+    let listeners = format!(
+        "listeners=PLAINTEXT://{own} advertised.listeners=PLAINTEXT://{}",
+        relay.address
+    );
+    let third = BrokerProcess::start(&format!("{common} node.id=3 {listeners}"));
+    first.run("topics create orders", "created");
+    first.run("reassign move orders --to 3", "");
+    await_output(&first, "topics describe orders --json", r#""leader":3"#);
+    first.run("reassign move orders --to 3,1,2", "");
+    await_output(&first, "reassign list", "no reassignment");
+    first.run("produce orders before", "");
+
+    drop(relay);
+    await_log(&third, "its partitions have new leaders");
+    first.run("produce orders after", "");
+    first.run("consume orders --raw", "before\nafter\n");
+    await_output(
+        &first,
+        "explain",
+        "broker 3 is unreachable at its advertised address",
+    );
+}
+
+#[test]
+fn a_node_starts_without_the_dynamic_configs_that_lock_clients_out() {
+    let mut broker = BrokerProcess::start("node.id=1");
+    let (old, new) = (broker.kafka.clone(), free_address());
+    broker.run(
+        &format!("configs set broker/1 listeners=PLAINTEXT://{old}"),
+        "",
+    );
+    broker.run("configs set broker log.retention.ms=-1", "");
+    broker.kafka = new;
+    broker.kill();
+    let _occupied = TcpListener::bind(old).unwrap();
+    broker.restart("node.id=1");
+    broker.wait_for("/health/ready", "without a listener");
+    await_log(&broker, "dynamic.listener.configs.enable=false");
+
+    broker.restart("dynamic.listener.configs.enable=false");
+    broker.wait_for("/health/ready", " 200 ");
+    broker.run("configs describe broker/1", "unlimited");
+    broker.run("configs reset broker/1 listeners", "");
+    broker.restart("node.id=1");
+    broker.wait_for("/health/ready", " 200 ");
+    broker.run("topics create orders", "created");
+}
