@@ -142,7 +142,7 @@ fn a_leader_that_its_followers_cannot_reach_hands_over() {
     first.run("reassign move orders --to 3", "");
     await_output(&first, "topics describe orders --json", r#""leader":3"#);
     first.run("reassign move orders --to 3,1,2", "");
-    await_output(&first, "reassign list", "no reassignment");
+    first.wait_for("/balance", r#""moving":0"#);
     first.run("produce orders before", "");
 
     drop(relay);

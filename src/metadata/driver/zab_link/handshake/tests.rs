@@ -207,7 +207,8 @@ fn a_wrong_secret_is_rejected_on_both_sides() {
     let (accepting, answer) = Acceptor::new(&opening, &two);
     let proof = answer[answer.len() - PROOF_LEN..].try_into().unwrap();
     for proof in [proof, [0; PROOF_LEN]] {
-        let frame = Proven { proof }.frame(LinkId(1));
+        let verdict = Verdict::Free;
+        let frame = Proven { proof, verdict }.frame(LinkId(1));
         let accepting = Acceptor {
             secret: accepting.secret.clone(),
             transcript: accepting.transcript.clone(),
