@@ -74,6 +74,7 @@ use dohle_partition_logic::assignment::Assignment;
 use dohle_partition_logic::byte_counts::ByteCounts;
 use dohle_partition_logic::catch_up::Lag;
 use dohle_partition_logic::flush_state::FlushState;
+use dohle_partition_logic::record_age::RecordAges;
 use dohle_partition_logic::role::Role;
 use dohle_partition_logic::serving::Access;
 use dohle_partition_logic::trust::Trust;
@@ -123,6 +124,8 @@ struct State {
     tiering: Tiering,
     /// Set if the topic has an Iceberg table.
     table_wait: Option<Box<TableWait>>,
+    /// Set once the wall clock has been ahead of the deletion time.
+    record_ages: Option<Box<RecordAges>>,
     /// See `ClosedTopic`.
     is_closed_to_clients: bool,
     /// The offset up to which the next cleaning may run, while the backup copies the log.
@@ -185,6 +188,7 @@ impl Partition {
                 log_append_time: TimestampMs::NONE,
                 tiering: Tiering::default(),
                 table_wait: None,
+                record_ages: None,
                 is_closed_to_clients: false,
                 cleaner_limit: None,
                 source_start: Offset::ZERO,

@@ -1,11 +1,12 @@
 //! Decides which records retention and compaction keep for a topic's Iceberg table. Pure.
 //!
 //! The committer publishes how long retention has waited, so a restart continues the wait, and the cluster's downtime does not count. Each replica
-//! adds the time since that publication, so the wait also ends if the committer hangs.
+//! adds the time since that publication, so the wait also ends if the committer hangs. That time is measured on the monotonic clock.
 
 use std::ops::Range;
 
-use dohle_base::types::{Offset, TimestampMs};
+use dohle_base::state_machine::Tick;
+use dohle_base::types::Offset;
 
 #[derive(Debug)]
 pub(crate) struct TableWait {
@@ -16,7 +17,7 @@ pub(crate) struct TableWait {
     /// The published part of the wait.
     waited_ms: i64,
     /// When the table was first found to be behind with this `offset` and `waited_ms`.
-    behind_since: Option<TimestampMs>,
+    behind_since: Option<Tick>,
 }
 
 /// True before the free space reaches `min_free`, at which producers are rejected. Both are 0 until they have been measured.
@@ -51,24 +52,15 @@ impl TableWait {
     }
 
     /// The offset from which records must be kept, or `None` if the wait has ended.
-    pub(crate) fn held_from(
-        &mut self,
-        committed: Range<Offset>,
-        now: TimestampMs,
-    ) -> Option<Offset> {
+    pub(crate) fn held_from(&mut self, committed: Range<Offset>, now: Tick) -> Option<Offset> {
         let first = self.offset.max(committed.start);
         if first >= committed.end {
             self.behind_since = None;
             // A new leader's remote tier can reach beyond its high watermark.
             return Some(first);
         }
-        // The wait cannot begin before the deletion time is known.
-        if now == TimestampMs::NONE {
-            return Some(first);
-        }
         let since = *self.behind_since.get_or_insert(now);
-        (now.0.saturating_sub(since.0).max(0) < self.limit_ms.saturating_sub(self.waited_ms))
-            .then_some(first)
+        (now < since.plus_ms(self.limit_ms.saturating_sub(self.waited_ms))).then_some(first)
     }
 }
 
@@ -76,8 +68,8 @@ impl TableWait {
 mod tests {
     use super::*;
 
-    fn held(wait: &mut TableWait, end: i64, now: i64) -> Option<i64> {
-        wait.held_from(Offset(0)..Offset(end), TimestampMs(now))
+    fn held(wait: &mut TableWait, end: i64, now: u64) -> Option<i64> {
+        wait.held_from(Offset(0)..Offset(end), Tick(now))
             .map(|offset| offset.0)
     }
 

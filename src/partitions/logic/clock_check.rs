@@ -4,6 +4,8 @@
 //! clocks of other nodes. While none responds, the witness is the time that this node last trusted, continued by its monotonic clock. A wall clock
 //! that has contradicted only that witness for `SETTLE_MS` is taken to be corrected.
 //!
+//! A deadline for deletion is set by the latest clock that the node knows, and tested by the earliest.
+//!
 //! Every clock is kept as its offset from the monotonic clock, which must include system suspend.
 
 use dohle_base::state_machine::Now;
@@ -23,7 +25,7 @@ pub struct CheckedTime {
     pub deletion: TimestampMs,
     /// Whether a witness agrees with `wall`.
     pub is_confirmed: bool,
-    /// How far `deletion` is behind the witness. A new deadline must be later by this much.
+    /// How far `wall` is behind the witness.
     pub lag_ms: i64,
 }
 
@@ -31,6 +33,11 @@ impl CheckedTime {
     /// How far `wall` is ahead of `deletion`.
     pub fn lead_ms(self) -> i64 {
         self.wall.0.saturating_sub(self.deletion.0)
+    }
+
+    /// How far the latest known clock is ahead of `deletion`. A new deadline must be later by this much, because either clock may be the correct one.
+    pub fn deadline_margin_ms(self) -> i64 {
+        self.lead_ms().saturating_add(self.lag_ms)
     }
 }
 
@@ -236,13 +243,23 @@ mod tests {
         assert_eq!(error(&mut clock, SETTLE_MS, 0, &[]), 0);
     }
 
+    /// The clock steps in both directions, by corrections and by errors, while peers with skewed clocks come and go.
     #[test]
-    fn a_new_deadline_starts_at_the_time_of_the_witness() {
-        for own in [-HOUR, 0, HOUR] {
-            let mut clock = ClockCheck::default();
-            clock.on_readings(at(0, own), [(NodeId(2), at(0, 0))]);
-            let time = clock.check(at(0, own));
-            assert_eq!(time.deletion.0 + time.lag_ms, START_MS);
+    fn no_deadline_ends_early_if_one_known_clock_was_correct_when_it_was_set() {
+        for before in [-72 * HOUR, -HOUR / 2, 0, HOUR / 2, 72 * HOUR] {
+            for after in [-72 * HOUR, -HOUR / 2, 0, HOUR / 2, 72 * HOUR] {
+                for peers in [&[][..], &[before], &[after], &[before, after]] {
+                    let mut clock = alone(before);
+                    error(&mut clock, 1, after, peers);
+                    let time = clock.check(at(1, after));
+                    let start = time.deletion.0 + time.deadline_margin_ms() - START_MS - 1;
+                    let is_alone = peers.is_empty();
+                    let case = format!("{before} {after} {peers:?}");
+                    assert!(start >= after, "{case}");
+                    assert!(time.is_confirmed || !is_alone || start >= before, "{case}");
+                    assert!(start <= before.max(after), "{case}");
+                }
+            }
         }
     }
 

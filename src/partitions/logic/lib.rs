@@ -21,6 +21,7 @@ pub mod observer_copy;
 pub mod pace;
 pub mod partition_changes;
 pub mod quota;
+pub mod record_age;
 pub mod released;
 pub mod repair;
 pub mod replicas;

@@ -45,8 +45,8 @@ impl Partition {
 
 impl State {
     /// The offset below which the next cleaning may run.
-    pub(super) fn compaction_bound(&mut self, now: TimestampMs) -> Offset {
-        let bound = self.cleanup_bound(now);
+    pub(super) fn compaction_bound(&mut self) -> Offset {
+        let bound = self.cleanup_bound();
         self.cleaner_limit.map_or(bound, |limit| limit.min(bound))
     }
 }

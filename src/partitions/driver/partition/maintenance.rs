@@ -22,12 +22,39 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 impl Partition {
     /// Renames expired segments for deletion, and releases unneeded reserved space. Blocks on the disk.
     pub fn delete_old_segments(&self, now: TimestampMs) -> io::Result<Option<FilesToDelete>> {
+        self.delete_old_segments_below(Offset(i64::MAX), now)
+    }
+
+    /// Like `delete_old_segments`, for a wall clock that no other clock confirms. Deletes only records that are also too old by the monotonic clock.
+    pub(crate) fn delete_aged_segments(
+        &self,
+        wall: TimestampMs,
+    ) -> io::Result<Option<FilesToDelete>> {
+        let old_below = {
+            let mut state = self.state.lock();
+            let (term, end) = (state.assignment.term, state.high_watermark);
+            let retention_ms = state.config.retention_ms;
+            if retention_ms < 0 || !state.role.leads() {
+                return Ok(None);
+            }
+            let ages = state.record_ages.get_or_insert_default();
+            ages.observe(term, monotonic_clock(), end, retention_ms)
+        };
+        self.delete_old_segments_below(old_below, wall)
+    }
+
+    fn delete_old_segments_below(
+        &self,
+        limit: Offset,
+        now: TimestampMs,
+    ) -> io::Result<Option<FilesToDelete>> {
         let mut next = Some(0);
         while let Some(from) = next {
             next =
                 self.with_open_log(|state| state.detached(|log| log.load_segment_age(from, now)))?;
         }
-        let Some(mut deletion) = self.with_open_log(|state| state.begin_deletion(now))? else {
+        let Some(mut deletion) = self.with_open_log(|state| state.begin_deletion(limit, now))?
+        else {
             return Ok(None);
         };
         let renamed = self.rename_segments(&mut deletion);
@@ -83,7 +110,7 @@ impl Partition {
     /// See `PartitionLog::review_compaction`.
     pub(crate) fn review_compaction(&self, now: TimestampMs) -> io::Result<Option<Cleanable>> {
         self.with_open_log(|state| {
-            let bound = state.compaction_bound(now);
+            let bound = state.compaction_bound();
             let found = state.detached(|log| log.review_compaction(bound, now));
             if bound < state.high_watermark {
                 // The wait for the table or the backup can end without a change to the log.
@@ -153,7 +180,7 @@ impl Partition {
 
 impl WriteGuard<'_> {
     fn begin_cleaning(&mut self, now: TimestampMs) -> io::Result<Option<CleaningPlan>> {
-        let bound = self.compaction_bound(now);
+        let bound = self.compaction_bound();
         let mut plan = self.detached(|log| log.begin_cleaning(bound, now))?;
         if let Some(plan) = &mut plan {
             // An out-of-sync replica or observer may have a record without its tombstone or transaction marker, and must still be able to fetch those.
@@ -176,14 +203,14 @@ impl WriteGuard<'_> {
         })
     }
 
-    fn begin_deletion(&mut self, now: TimestampMs) -> io::Result<Option<Deletion>> {
+    fn begin_deletion(&mut self, limit: Offset, now: TimestampMs) -> io::Result<Option<Deletion>> {
         let is_tiered = self.tier_head().is_some();
         let may_roll = is_tiered && self.usable().and(self.check_settled()).is_ok();
         // The retention of a tiered partition is decided in the metadata.
         let applies_retention = self.applies_retention() && !is_tiered;
         // The wait for a table does not keep segments that DeleteRecords or the tier has released.
         let released = self.log.log_start_offset().min(self.high_watermark);
-        let mut bound = self.cleanup_bound(now).max(released);
+        let mut bound = self.cleanup_bound().min(limit).max(released);
         // Only the leader decides what is too old. A follower that deleted more could become the leader, and pass its log start offset on.
         let decides_age = self.role.leads() || matches!(self.role, Role::ObserverCopy(_));
         self.detached(|log| {
@@ -199,5 +226,35 @@ impl WriteGuard<'_> {
             log.reschedule(LogTask::Retention);
             Ok(deletion)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::read_committed::{partition, plain};
+    use dohle_base::state_machine::Tick;
+    use dohle_host::clock::testing::SIMULATED;
+
+    #[test]
+    fn an_unconfirmed_clock_deletes_only_what_the_monotonic_clock_finds_old_too() {
+        let partition = partition(&[("durable.acks", "false"), ("retention.ms", "800")]);
+        // The records have the timestamp 1000.
+        let log_start = |tick, wall| {
+            SIMULATED.set(Some(Tick(tick)));
+            plain(&partition, 1);
+            partition.roll_for_upload().unwrap();
+            partition.delete_aged_segments(TimestampMs(wall)).unwrap();
+            partition.with_log(|log| log.log_start_offset().0)
+        };
+        for (tick, wall, expected) in [
+            (0, 99_000, 0),
+            (799, 99_000, 0),
+            (800, 1_800, 0),
+            (801, 99_000, 1),
+            (1_599, 99_000, 2),
+        ] {
+            assert_eq!(log_start(tick, wall), expected, "at {tick}");
+        }
     }
 }

@@ -6,7 +6,8 @@ use std::ops::Range;
 use super::{FlushGuard, Partition, State};
 use crate::table_wait::{TableWait, is_low_on_space};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
+use dohle_base::types::{LeaderEpoch, Offset};
+use dohle_host::monotonic_clock;
 
 /// The leader's log, as the writer of a table needs to know it.
 #[derive(Debug)]
@@ -20,16 +21,19 @@ pub struct TableView {
 
 impl State {
     /// The offset from which records are kept for the table.
-    pub(super) fn held_from(&mut self, now: TimestampMs) -> Option<Offset> {
+    pub(super) fn held_from(&mut self) -> Option<Offset> {
         let committed = self.log_start()..self.high_watermark;
-        let held = self.table_wait.as_mut()?.held_from(committed, now);
+        let held = self
+            .table_wait
+            .as_mut()?
+            .held_from(committed, monotonic_clock());
         let space = self.place.dir.space();
         held.filter(|_| !is_low_on_space(space.usable(), space.floor()))
     }
 
     /// The offset below which retention and compaction may remove records.
-    pub(super) fn cleanup_bound(&mut self, now: TimestampMs) -> Offset {
-        let (held, bound) = (self.held_from(now), self.flushed_high_watermark());
+    pub(super) fn cleanup_bound(&mut self) -> Offset {
+        let (held, bound) = (self.held_from(), self.flushed_high_watermark());
         held.map_or(bound, |held| held.min(bound))
     }
 }
@@ -112,6 +116,9 @@ mod tests {
 
     use super::*;
     use crate::tests::read_committed::{partition, plain};
+    use dohle_base::state_machine::Tick;
+    use dohle_base::types::TimestampMs;
+    use dohle_host::clock::testing::SIMULATED;
 
     /// A leader in epoch 0 with six segments of one record, which all exceed the retention.
     fn leader() -> Arc<Partition> {
@@ -127,7 +134,10 @@ mod tests {
     fn retention_waits_up_to_the_limit_and_delete_records_does_not() {
         let partition = leader();
         let closed_segments = |now| {
-            partition.delete_old_segments(TimestampMs(now)).unwrap();
+            SIMULATED.set(Some(Tick(now)));
+            // Each reading of the wall clock is days after the previous one.
+            let wall = TimestampMs(now as i64 * 1_000_000_000);
+            partition.delete_old_segments(wall).unwrap();
             partition.offsets().segments - 1
         };
         for (published, expected) in [(0, 6), (2, 4)] {

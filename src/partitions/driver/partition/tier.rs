@@ -240,8 +240,8 @@ impl Partition {
         {
             return Ok(None);
         }
-        let held_from = state.held_from(now);
-        let bound = state.cleanup_bound(now);
+        let held_from = state.held_from();
+        let bound = state.cleanup_bound();
         let segments = state.detached(|log| local_segments(log, now))?;
         let (expired_below, oversized_below) =
             state.detached(|log| log.retention_offsets(bound, now))?;

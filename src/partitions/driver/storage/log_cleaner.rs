@@ -220,8 +220,8 @@ impl LogCleaner {
         let Some((partition, mut plan, delay_ms)) = self.take_filthiest(now.deletion) else {
             return false;
         };
-        // A clock that is behind would set delete horizons too early. Horizons are permanent, so a witness that is far ahead sets none.
-        plan.keep_tombstones_longer(now.lag_ms);
+        plan.keep_tombstones_longer(now.deadline_margin_ms());
+        // Delete horizons are permanent, so a witness that is far ahead sets none.
         if now.deletion == TimestampMs::NONE || now.lag_ms > SETTLE_MS {
             plan.suspend_expiry();
         }

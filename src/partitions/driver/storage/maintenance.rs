@@ -1,7 +1,7 @@
 //! Periodic log maintenance on one thread: retention, checkpoints, expiring idle producers, recovery after errors, and delayed file deletion. The thread delays a request
 //! only while it holds that partition's lock. Each task visits only the partitions that `dohle_log::LogSchedule` lists as due.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::thread::{self, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ use dohle_base::metrics::Metrics;
 use dohle_base::types::TimestampMs;
 use dohle_host::supervisor::Supervisor;
 use dohle_host::wall_clock;
-use dohle_log::{CheckpointKind, LogTask, MIN_PRODUCER_EXPIRATION_MS, ReplicaStore};
+use dohle_log::{CheckpointKind, FilesToDelete, LogTask, MIN_PRODUCER_EXPIRATION_MS, ReplicaStore};
 use dohle_partition_logic::clock_check::TOLERANCE_MS;
 
 /// How often to check for files whose deletion delay has expired.
@@ -166,10 +166,13 @@ fn start_deleter<'scope>(
 fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &MaintenanceStop) {
     let continues = || !*stop.stopping.lock();
     let checkpoint = |kind| replicas.partitions.checkpoint_changed(kind);
-    let now = || replicas.partitions.deletion_clock().now().deletion;
     match task {
         Task::Retention => {
-            delete_old_segments(&replicas.partitions, now(), |_| continues());
+            let time = replicas.partitions.deletion_clock().now();
+            delete_old_segments(&replicas.partitions, time.deletion, |_| continues());
+            if time.lead_ms() > 0 {
+                delete_aged_segments(&replicas.partitions, time.wall, continues);
+            }
             replicas.partitions.logs().close_idle_files();
         }
         Task::RecoveryPoints => {
@@ -180,7 +183,8 @@ fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &Maintenanc
         Task::HighWatermarks => checkpoint(CheckpointKind::HighWatermark),
         Task::Producers => {
             let kept = i64::from(replicas.cluster.config().producer_id_expiration_ms);
-            expire_producers(&replicas.partitions, kept, now());
+            let now = replicas.partitions.deletion_clock().now().deletion;
+            expire_producers(&replicas.partitions, kept, now);
         }
         Task::RemoveFiles => {
             replicas.partitions.recover_logs();
@@ -245,9 +249,31 @@ pub(crate) fn delete_old_segments(
     }
 }
 
+/// See `Partition::delete_aged_segments`.
+fn delete_aged_segments(partitions: &Partitions, wall: TimestampMs, continues: impl Fn() -> bool) {
+    let due = partitions.due(LogTask::Retention, wall);
+    for partition in due.take_while(|_| continues()) {
+        complete_deletion(partitions, &partition, partition.delete_aged_segments(wall));
+    }
+}
+
 /// Skips a log that is being cleaned.
 pub fn delete_old_segments_of(partitions: &Partitions, partition: &Partition, now: TimestampMs) {
-    match partition.delete_old_segments(now) {
+    let mut renamed = partition.delete_old_segments(now);
+    if let Ok(Some(files)) = &mut renamed {
+        // The deadline is tested by the wall clock.
+        let lead_ms = partitions.deletion_clock().now().lead_ms();
+        files.remove_at.0 = files.remove_at.0.saturating_add(lead_ms);
+    }
+    complete_deletion(partitions, partition, renamed);
+}
+
+fn complete_deletion(
+    partitions: &Partitions,
+    partition: &Partition,
+    renamed: io::Result<Option<FilesToDelete>>,
+) {
+    match renamed {
         Ok(Some(files)) => {
             dohle_base::info!(%partition, files = files.paths.len(), "deleting old segments");
             partitions.logs().doom(files);

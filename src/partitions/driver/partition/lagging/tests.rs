@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::*;
 use crate::tests::read_committed::{ME, partition_of, plain};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TimestampMs};
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId};
 use dohle_controller::quorum::{QuorumChange, QuorumSet};
 use dohle_controller::records::services::ServiceRecord;
 use dohle_controller::testing;
@@ -58,7 +58,7 @@ async fn a_commit_before_the_leaders_flush_frees_the_write_window_but_allows_no_
     fetch(&partition, 3, 1);
     let mut state = partition.state.lock();
     assert!(state.waiters.write_permits.is_empty());
-    assert_eq!(state.cleanup_bound(TimestampMs(0)), Offset::ZERO);
+    assert_eq!(state.cleanup_bound(), Offset::ZERO);
     assert_eq!(state.min_delete_retention_ms(), 60_000);
 }
 
