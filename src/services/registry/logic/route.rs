@@ -60,8 +60,9 @@ struct Http<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     Read,
+    /// Registers a schema, or configures one subject, as an application does when it is deployed.
     Register,
-    /// Deletes schemas, or changes a setting.
+    /// Deletes schemas, or changes any other setting.
     Manage,
 }
 
@@ -72,6 +73,7 @@ impl Effect {
         let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
         match (method, without_context(&segments).1) {
             ("POST", ["subjects", _, "versions"]) => Self::Register,
+            ("PUT" | "DELETE", ["config", scope]) if is_subject(scope) => Self::Register,
             // Lookups and compatibility checks use POST, and no other route does.
             ("GET" | "HEAD" | "POST" | "OPTIONS", _) => Self::Read,
             _ => Self::Manage,
@@ -81,12 +83,26 @@ impl Effect {
     pub fn of(request: &Request) -> Self {
         match request {
             Request::Write(Change::Register(_)) => Self::Register,
+            Request::Write(Change::SetConfig { scope, .. } | Change::DeleteConfig { scope })
+                if is_subject(scope) =>
+            {
+                Self::Register
+            }
             Request::Write(_) | Request::Owner(Some(_)) => Self::Manage,
             Request::Read(_) | Request::Owner(None) | Request::ClusterId | Request::Constant(_) => {
                 Self::Read
             }
         }
     }
+}
+
+/// False for the whole registry and for a context.
+fn is_subject(scope: &str) -> bool {
+    let name = match scope.strip_prefix(':') {
+        Some(qualified) => qualified.split_once(':').map_or("", |(_, name)| name),
+        None => scope,
+    };
+    !name.is_empty()
 }
 
 fn segments_of(path: &str) -> Vec<String> {

@@ -460,3 +460,23 @@ fn a_long_history_is_parsed_once_and_stays_out_of_the_cache() {
         assert!(registry.cache.size_bytes() < CAPACITY_BYTES / 2, "{format}");
     }
 }
+
+#[test]
+fn only_the_config_of_one_subject_belongs_with_registration() {
+    use crate::Effect::{self, Manage, Register};
+    for (path, expected) in [
+        ("/config/s", Register),
+        ("/config/:.c:s", Register),
+        ("/contexts/.c/config/s", Register),
+        ("/config", Manage),
+        ("/contexts/.c/config", Manage),
+        ("/config/:.c:", Manage),
+        ("/config/:.c", Manage),
+        ("/config/%3A.__GLOBAL%3A", Manage),
+        ("/mode/s", Manage),
+    ] {
+        for method in ["PUT", "DELETE"] {
+            assert_eq!(Effect::of_route(method, path), expected, "{method} {path}");
+        }
+    }
+}

@@ -73,8 +73,8 @@ const DECLARED: &[Declaration] = declarations! {
     READ: GET "/subjects", GET "/subjects/{*rest}", GET "/schemas", GET "/schemas/{*rest}", GET "/config", GET "/config/{subject}",
         GET "/mode", GET "/mode/{subject}", GET "/contexts", GET "/associations/{*rest}", GET "/v1/metadata/{*rest}", GET "/registry/owner",
         POST "/subjects/{subject}", POST "/compatibility/{*rest}";
-    REGISTER: POST "/subjects/{subject}/versions";
-    MANAGE: DELETE "/subjects/{*rest}", PUT "/config", PUT "/config/{subject}", DELETE "/config", DELETE "/config/{subject}",
+    REGISTER: POST "/subjects/{subject}/versions", PUT "/config/{subject}", DELETE "/config/{subject}";
+    MANAGE: DELETE "/subjects/{*rest}", PUT "/config", DELETE "/config",
         PUT "/mode", PUT "/mode/{subject}", DELETE "/mode", DELETE "/mode/{subject}", DELETE "/contexts/{context}",
         PUT "/registry/owner", DELETE "/registry/owner";
 };
