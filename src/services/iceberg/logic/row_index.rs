@@ -449,7 +449,7 @@ impl<'a> KeyReader<'a> {
                 }
                 Err(id) => self
                     .decoder
-                    .add_schema(id, self.view.workers.schema(id).await?.for_key()?),
+                    .add_schema(id, self.view.workers.schema(id).await?),
             }
         }
     }

@@ -39,27 +39,8 @@ pub use names::{KEY, OFFSET, PARTITION, TIMESTAMP, has_embedded_columns, stores_
 pub enum SchemaLookup {
     Found(Arc<dohle_registry_formats::Schema>),
     Unknown,
-    /// Decoding would show the schema to users who may not describe it.
-    Forbidden,
     /// The reason why the registered schema cannot be parsed.
     Invalid(String),
-}
-
-impl SchemaLookup {
-    /// The error of a partition that waits for a permission.
-    pub fn missing_permission() -> crate::TableError {
-        let message = "a record has the schema of another subject, which not all producers or all consumers of the topic may describe; \
-                       grant Describe on that subject, or list it in iceberg.schema.subjects";
-        crate::TableError::new(crate::ErrorKind::Rejected, message)
-    }
-
-    /// ACLs must not decide which row a key identifies, so a forbidden schema of a key is an error.
-    pub(crate) fn for_key(self) -> crate::Result<Self> {
-        match self {
-            Self::Forbidden => Err(Self::missing_permission()),
-            lookup => Ok(lookup),
-        }
-    }
 }
 
 #[derive(Debug, Clone, Copy)]

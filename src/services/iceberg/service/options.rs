@@ -67,7 +67,7 @@ pub fn upgrade_note(config: &BrokerConfig) -> Option<&'static str> {
     let has_acls = dohle_security::authorizer::configured(config).is_on();
     (has_tables && has_acls && options.iceberg_schema_subjects.is_empty()).then_some(
         "iceberg.schema.subjects: since release 0.5, a table decodes the schema of another subject than TOPIC-key or TOPIC-value only if all producers or \
-         all consumers of its topic may describe it. Otherwise the table waits, or treats the schema as unknown. List such subjects in this option",
+         all consumers of its topic may describe it. Otherwise the table waits. List such subjects in this option",
     )
 }
 

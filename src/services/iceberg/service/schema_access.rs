@@ -3,7 +3,7 @@
 //! A record does not name its producer. A schema of another subject is therefore safe only if every possible producer could have published it
 //! anyway, or if every possible reader may describe it.
 //!
-//! A change of ACLs must not change a table's rows for good, so a doubt makes the partition wait.
+//! A change of ACLs must not change a table's rows for good, so a partition waits at any other schema.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -16,22 +16,13 @@ use dohle_security::{Authorizer, Operation, Principal, ResourceType};
 /// Only wildcards match this name.
 const UNNAMED: &str = "\0";
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SchemaAccess {
-    Allowed,
-    /// The record may be genuine, so its partition waits for the operator.
-    Doubtful,
-    /// The topic has producers, and none of its users may describe the schema. No serializer can have written the record.
-    Forbidden,
-}
-
 /// `subjects` are those that have the schema, and `listed` is `iceberg.schema.subjects`. The cost grows with the number of ACLs.
-pub(crate) fn decide(
+pub(crate) fn may_decode(
     (authorizer, acls): (&Authorizer, &AclSet),
     topic: &str,
     subjects: &[String],
     listed: &[String],
-) -> SchemaAccess {
+) -> bool {
     let is_listed = |subject: &str| {
         listed.iter().any(|entry| match entry.strip_suffix('*') {
             Some(prefix) => subject.starts_with(prefix),
@@ -40,7 +31,7 @@ pub(crate) fn decide(
     };
     let is_open = |subject: &String| is_of_topic(subject, topic) || is_listed(subject);
     if !authorizer.is_on() || is_listed("*") || subjects.iter().any(is_open) {
-        return SchemaAccess::Allowed;
+        return true;
     }
     let users = possible_users(acls);
     let [writers, readers] = [Operation::Write, Operation::Read].map(|operation| {
@@ -58,21 +49,19 @@ pub(crate) fn decide(
             .any(|subject| authorizer.allows_subject(acls, *user, Operation::Describe, subject))
     };
     let all_may = |users: &[Requester<'_>]| !users.is_empty() && users.iter().all(may_describe);
-    if all_may(&writers) || all_may(&readers) || writers.is_empty() && readers.is_empty() {
-        SchemaAccess::Allowed
-    } else if writers.is_empty()
-        || subjects.is_empty()
-        || writers.iter().chain(&readers).any(may_describe)
-    {
-        SchemaAccess::Doubtful
-    } else {
-        SchemaAccess::Forbidden
-    }
+    all_may(&writers) || all_may(&readers) || writers.is_empty() && readers.is_empty()
 }
 
 /// Only in the default context do the ACLs of a topic cover its subjects.
 fn is_of_topic(subject: &str, topic: &str) -> bool {
     matches!(subject.strip_prefix(topic), Some("-key" | "-value"))
+}
+
+/// Whether `TopicRecordNameStrategy` uses the subject for this topic. A record name has no dash, so no other topic can claim it.
+pub(crate) fn is_of_record_in(subject: &str, topic: &str) -> bool {
+    subject
+        .rsplit_once('-')
+        .is_some_and(|(own, _)| own == topic)
 }
 
 /// One user for each principal and host that an ACL on topics or subjects names, and one that no ACL names.
@@ -102,11 +91,10 @@ fn possible_users(acls: &AclSet) -> Vec<(Principal, IpAddr)> {
 
 #[cfg(test)]
 mod tests {
-    use super::SchemaAccess::{Allowed, Doubtful, Forbidden};
     use super::*;
     use dohle_security::acl::{Acl, PatternType, Permission};
 
-    fn allows(grants: &[(&str, Operation, &str)], subject: &str, listed: &[&str]) -> SchemaAccess {
+    fn allows(grants: &[(&str, Operation, &str)], subject: &str, listed: &[&str]) -> bool {
         let mut acls = AclSet::default();
         for (principal, operation, name) in grants {
             acls.insert(Acl {
@@ -121,7 +109,7 @@ mod tests {
         }
         let listed: Vec<String> = listed.iter().map(|entry| (*entry).to_owned()).collect();
         let authorizer = Authorizer::standard("User:admin", false);
-        decide((&authorizer, &acls), "t", &[subject.to_owned()], &listed)
+        may_decode((&authorizer, &acls), "t", &[subject.to_owned()], &listed)
     }
 
     #[test]
@@ -130,24 +118,31 @@ mod tests {
         let (writes, reads) = (("User:w", Write, "t"), ("User:r", Read, "t"));
         let describes = |user| (user, Describe, "subject:secret");
         for (grants, expected) in [
-            (&[writes, reads][..], Forbidden),
-            (&[writes], Forbidden),
-            (&[writes, reads, describes("User:w")], Allowed),
-            (&[writes, reads, describes("User:r")], Allowed),
-            (&[writes, reads, describes("User:other")], Forbidden),
+            (&[writes, reads][..], false),
+            (&[writes], false),
+            (&[writes, reads, describes("User:w")], true),
+            (&[writes, reads, describes("User:r")], true),
+            (&[writes, reads, describes("User:other")], false),
             (
                 &[writes, reads, describes("User:w"), ("User:*", Write, "t")],
-                Doubtful,
+                false,
             ),
             (
                 &[writes, reads, describes("User:w"), ("Group:g", Write, "t")],
-                Doubtful,
+                false,
             ),
-            (&[reads], Doubtful),
-            (&[], Allowed),
+            (&[reads], false),
+            (&[], true),
         ] {
             assert_eq!(allows(grants, "secret", &[]), expected, "{grants:?}");
         }
+    }
+
+    #[test]
+    fn the_subject_of_a_record_belongs_to_one_topic() {
+        assert!(is_of_record_in("eu-orders-com.example.Order", "eu-orders"));
+        assert!(!is_of_record_in("eu-orders-com.example.Order", "eu"));
+        assert!(!is_of_record_in("com.example.Order", "eu"));
     }
 
     #[test]
@@ -160,11 +155,7 @@ mod tests {
             ("com.example.Order", &["com.example.*"], true),
             ("com.example.Order", &["com.example"], false),
         ] {
-            assert_eq!(
-                allows(&grants, subject, listed) == Allowed,
-                expected,
-                "{subject}"
-            );
+            assert_eq!(allows(&grants, subject, listed), expected, "{subject}");
         }
     }
 }

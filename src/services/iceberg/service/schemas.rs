@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::options::TablesOptions;
-use crate::schema_access::{self, SchemaAccess};
+use crate::schema_access;
 use dohle_base::config::{BrokerConfig, Password};
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_host::task::spawn_blocking;
@@ -117,12 +117,12 @@ impl Schemas {
         if !schemas.contains(id) {
             return Ok(SchemaLookup::Unknown);
         }
-        let parse = move || match guard.allows(&topic, || Ok(schemas.subjects_of(id)))? {
-            true => Ok(schemas.schema(id).map_or_else(
+        let parse = move || {
+            guard.check(&topic, || Ok(schemas.subjects_of(id)))?;
+            Ok(schemas.schema(id).map_or_else(
                 |error| SchemaLookup::Invalid(error.message),
                 SchemaLookup::Found,
-            )),
-            false => Ok(SchemaLookup::Forbidden),
+            ))
         };
         spawn_blocking(parse).await.map_err(unavailable)?
     }
@@ -186,17 +186,17 @@ impl Schemas {
 struct Guard(Option<Arc<Schemas>>);
 
 impl Guard {
-    /// `false` means `SchemaAccess::Forbidden`. A doubt is an error.
-    fn allows(&self, topic: &str, subjects: impl FnOnce() -> Result<Vec<String>>) -> Result<bool> {
+    /// An error makes the partition wait.
+    fn check(&self, topic: &str, subjects: impl FnOnce() -> Result<Vec<String>>) -> Result<()> {
         let Some(Schemas { node, .. }) = self.0.as_deref() else {
-            return Ok(true);
+            return Ok(());
         };
         let (image, listed) = (
             node.metadata(),
             TablesOptions::of(&node.config()).iceberg_schema_subjects,
         );
-        let decide = |subjects: &[String]| {
-            schema_access::decide(
+        let may_decode = |subjects: &[String]| {
+            schema_access::may_decode(
                 (&node.authorizer, image.security().acls()),
                 topic,
                 subjects,
@@ -204,20 +204,12 @@ impl Guard {
             )
         };
         // Avoid a request to the registry if the subjects do not matter.
-        if decide(&[]) == SchemaAccess::Allowed {
-            return Ok(true);
+        if may_decode(&[]) || may_decode(&subjects()?) {
+            return Ok(());
         }
-        match decide(&subjects()?) {
-            SchemaAccess::Allowed => Ok(true),
-            SchemaAccess::Forbidden => {
-                dohle_base::warn!(
-                    topic,
-                    "a record names a schema that no user of its topic may describe; the table does not decode it"
-                );
-                Ok(false)
-            }
-            SchemaAccess::Doubtful => Err(SchemaLookup::missing_permission()),
-        }
+        let message = "a record has the schema of another subject, which not all producers or all consumers of the topic may describe; \
+                       grant Describe on that subject, or list it in iceberg.schema.subjects";
+        Err(TableError::new(ErrorKind::Rejected, message))
     }
 }
 
@@ -226,6 +218,8 @@ struct OutsideRegistry {
     /// The option with the URL, for errors.
     option: &'static str,
     client: RegistryClient,
+    /// Whether the node may have a login or a certificate for the registry. Otherwise a table shows nothing that the registry does not show to anyone.
+    has_credentials: bool,
     cache: Mutex<Cache>,
     stalls: Mutex<BTreeMap<Arc<str>, Stall>>,
 }
@@ -261,8 +255,12 @@ impl OutsideRegistry {
             authorization,
             REQUEST_TIMEOUT,
         );
+        let has_certificate =
+            config.ssl_keystore_location.is_some() || config.ssl_keystore_key.is_some();
+        let has_tls = urls.to_ascii_lowercase().contains("https:");
         Self {
             option,
+            has_credentials: login.is_some() || urls.contains('@') || has_tls && has_certificate,
             client: client.with_login_hint(login_hint),
             stalls: Mutex::default(),
             cache: Mutex::new(Cache {
@@ -300,13 +298,21 @@ impl OutsideRegistry {
     }
 
     fn lookup(&self, topic: Arc<str>, id: SchemaId, guard: &Guard) -> Result<SchemaLookup> {
-        match self.find(Arc::clone(&topic), id)? {
-            SchemaLookup::Unknown => Ok(SchemaLookup::Unknown),
-            _ if !guard.allows(&topic, || self.subjects_of(&topic, id))? => {
-                Ok(SchemaLookup::Forbidden)
-            }
-            found => Ok(found),
+        let found = self.find(Arc::clone(&topic), id)?;
+        if self.has_credentials && !matches!(found, SchemaLookup::Unknown) {
+            guard.check(&topic, || {
+                let mut subjects = self.subjects_of(&topic, id)?;
+                // This registry never asks the cluster, so its users have had no reason to create ACLs for such subjects.
+                if subjects
+                    .iter()
+                    .any(|subject| schema_access::is_of_record_in(subject, &topic))
+                {
+                    subjects.push(Field::Value.subject(&topic));
+                }
+                Ok(subjects)
+            })?;
         }
+        Ok(found)
     }
 
     /// A registry that cannot list the subjects of an id is searched only in the topic's subjects. An empty result is therefore a doubt.

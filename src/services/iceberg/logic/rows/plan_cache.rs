@@ -77,12 +77,6 @@ impl PlanCache {
                     "the schema is not in the registry".to_owned(),
                 ));
             }
-            SchemaLookup::Forbidden => {
-                return Err(Stop::Undecodable(
-                    "the schema belongs to another subject, which the topic's users may not describe; grant that, or list the subject in \
-                     iceberg.schema.subjects".to_owned(),
-                ));
-            }
             SchemaLookup::Invalid(cause) => {
                 return Err(Stop::Undecodable(format!("the schema is invalid: {cause}")));
             }
