@@ -2,7 +2,7 @@
 //!
 //! `KAFKA_LOG_RETENTION_MS` and `KAFKA_CFG_LOG_RETENTION_MS` both set `log.retention.ms`. Two underscores stand for an underscore, three
 //! for a dash. This module also does the work of those images' scripts: it handles password files and users, and derives listeners from
-//! the advertised ones. Clients and Java use `KAFKA_` variables too, so a variable that names no option is only reported, unless it may be meant to restrict access (`guarded_variables`).
+//! the advertised ones. Clients and Java use `KAFKA_` variables too, so a variable that names no option is only reported, unless it misspells an option that restricts access (`guarded_variables`).
 //! The module does no I/O: the caller supplies the function that reads files.
 
 use std::cell::Cell;
@@ -164,8 +164,14 @@ pub(super) fn options(
         }
         if let Some(option) = client_auth_option(for_scripts).filter(|_| !is_bitnamis) {
             let value = script.value(&format!("{PREFIX}{for_scripts}"))?;
-            client_auth
-                .extend((!value.trim().is_empty()).then(|| (option, value.trim().to_owned())));
+            match value.trim().to_ascii_lowercase().as_str() {
+                "" => {}
+                "required" | "requested" | "none" => {
+                    client_auth.push((option, value.trim().to_owned()))
+                }
+                // Clients use the same name for a boolean.
+                _ => found.unknown.push(variable.to_owned()),
+            }
             continue;
         }
         let name = with_bitnami_listener(name)

@@ -1,20 +1,21 @@
-//! Rejects a `KAFKA_` variable that names no option, if it may be meant to restrict access. Ignoring it could leave a port open.
+//! Rejects a `KAFKA_` variable that misspells an option whose absence opens a port.
 //!
-//! Unlike a file, the environment also has the variables of clients and scripts. A variable therefore counts only if it resembles one of dohle's
-//! security options, or if the node uses the feature that it refers to.
+//! Unlike a file, the environment also has the variables of clients and scripts, so any other unknown variable is only reported.
 
 use super::environment::option_of;
-use super::load::{ConfigError, is_guarded, nearest};
+use super::load::{ConfigError, distance};
 use super::value::items;
-use super::{AuthorizerClass, BrokerConfig, Origin, PAGES, SecurityProtocol, broker, kafka_only};
+use super::{BrokerConfig, Origin, PAGES, SecurityProtocol};
 use crate::legacy;
 
 const MAX_TYPO_DISTANCE: usize = 3;
 
-/// Options of clients and of the images' scripts. None of them restricts access to a broker.
-const HARMLESS: &str = "allow.anonymous.login allow.auto.create.topics allow.plaintext.listener sasl.enable sasl.enabled sasl.mechanisms sasl.password \
-    sasl.plain.password sasl.plain.username sasl.user sasl.username ssl.ca.location ssl.cafile ssl.certfile ssl.certificate.location ssl.check.hostname \
-    ssl.enable ssl.enabled ssl.secrets.dir ssl.keystore.file ssl.truststore.file tls.type.file ssl.key.location ssl.keyfile tls.enabled tls.truststore.file tls.type";
+const CLIENT_AUTH: &str = "ssl.client.auth";
+
+/// The options whose absence opens a port.
+const RESTRICTING: &str = "allow.everyone.if.no.acl.found authorizer.class.name console.password console.read.only declared.acls ensemble.secret \
+    ensemble.secret.file ensemble.tls.ca.file ensemble.tls.certificate.file ensemble.tls.hosts ensemble.tls.key.file http.listen \
+    http.metrics.login.required http.tls http.token listener.security.protocol.map security.inter.broker.protocol ssl.client.auth";
 
 /// `unknown` are the names of the variables that match no option, and `controllers` is `controller.listener.names` in lowercase. `DOHLE_LEGACY` only reports them, as earlier releases do.
 pub(super) fn faults(
@@ -30,9 +31,9 @@ pub(super) fn faults(
     if legacy::is_enabled_by(value_of(legacy::VARIABLE)) {
         return Vec::new();
     }
-    let rejected = unknown
-        .iter()
-        .filter(|name| !value_of(name).is_empty() && may_restrict_access(&option_of(name), config));
+    let rejected = unknown.iter().filter(|name| {
+        !value_of(name).is_empty() && may_restrict_access(&option_of(name), value_of(name), config)
+    });
     let unescaped = variables.iter().map(|(name, _)| name).filter(|name| {
         value_of(name).eq_ignore_ascii_case("required")
             && uses(config, SecurityProtocol::has_tls)
@@ -95,6 +96,9 @@ fn uses(config: &BrokerConfig, feature: fn(SecurityProtocol) -> bool) -> bool {
 }
 
 fn reason(variable: &str) -> String {
+    if variable.starts_with("KAFKA_TLS_") && variable.ends_with("_CLIENT_AUTH") {
+        return "expected required, requested or none".to_owned();
+    }
     let hint = match resembled_option(&option_of(variable)) {
         Some(option) => format!(" (did you mean {option}?)"),
         None if variable.contains("_LISTENER_NAME_") => {
@@ -108,33 +112,31 @@ fn reason(variable: &str) -> String {
 }
 
 fn resembled_option(name: &str) -> Option<&'static str> {
-    let (distance, option) = nearest(name)?;
-    let restricts = broker::spec(option).is_some()
-        && kafka_only::without_effect(option).is_none()
-        && (is_guarded(option)
-            || ["console.", "declared."]
-                .iter()
-                .any(|prefix| option.starts_with(prefix)));
-    (restricts && distance <= MAX_TYPO_DISTANCE.min(option.len() / 5)).then_some(option)
+    let is_near = |option: &&str| {
+        distance(option, name) <= MAX_TYPO_DISTANCE.min(option.len() / 5)
+            || option.strip_suffix(".name") == Some(name)
+    };
+    let near = RESTRICTING.split_whitespace().filter(is_near);
+    near.min_by_key(|option| distance(option, name))
 }
 
-fn may_restrict_access(name: &str, config: &BrokerConfig) -> bool {
-    // Kubernetes defines variables such as KAFKA_TLS_PORT_9093_TCP_ADDR for each service.
-    let is_port = name.split('.').any(|word| word == "port");
-    if is_port || HARMLESS.split_whitespace().any(|known| known == name) {
-        return false;
-    }
+fn may_restrict_access(name: &str, value: &str, config: &BrokerConfig) -> bool {
     let has_tls = uses(config, SecurityProtocol::has_tls) || config.http_tls;
-    let has_sasl = uses(config, SecurityProtocol::has_sasl);
-    let is_in_use = match name.split('.').next().unwrap_or_default() {
-        "ssl" | "tls" => has_tls,
-        "sasl" => has_sasl,
-        "security" => has_tls || has_sasl,
-        "listener" => name.starts_with("listener.name.") && (has_tls || has_sasl),
-        "allow" | "super" => config.authorizer_class_name != AuthorizerClass::None,
-        _ => is_guarded(name) || has_tls && name.ends_with("client.auth"),
-    };
-    is_in_use || resembled_option(name).is_some()
+    if name.ends_with("client.auth") {
+        let is_off = ["false", "no", "off", "0"]
+            .iter()
+            .any(|off| value.eq_ignore_ascii_case(off));
+        return has_tls && !is_off;
+    }
+    // The option of one listener ends with three words of its own.
+    let of_listener = name.strip_prefix("listener.name.").and_then(|rest| {
+        let (at, _) = rest.rmatch_indices('.').nth(2)?;
+        rest.get(at + 1..)
+    });
+    match of_listener {
+        Some(option) => has_tls && resembled_option(option) == Some(CLIENT_AUTH),
+        None => resembled_option(name).is_some(),
+    }
 }
 
 #[cfg(test)]
@@ -158,9 +160,13 @@ mod tests {
             ("", "KAFKA_AUTHORIZER_CLASS", true),
             ("", "KAFKA_AUTHORISER_CLASS_NAME", true),
             ("", "KAFKA_CFG_SSL_CLIENT_AUT", true),
-            ("", "KAFKA_SSL_REQUIRE_CERTIFICATES", false),
-            (TLS, "KAFKA_SSL_REQUIRE_CERTIFICATES", true),
-            (TLS, "KAFKA_TLS_EXTERNAL_AUTH", true),
+            ("", "KAFKA_HTTP_TOKENS", true),
+            ("", "KAFKA_HTTP_PROXY", false),
+            (TLS, "KAFKA_SSL_CA_PASSWORD", false),
+            (TLS, "KAFKA_SSL_CA_CERT", false),
+            (TLS, "KAFKA_TLS_CA_FILE", false),
+            (TLS, "KAFKA_SASL_ADMIN_USER", false),
+            (TLS, "KAFKA_LISTENER_NAME_EXTERNAL_SSL_CLIENT_AUT", true),
             (TLS, "KAFKA_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH", true),
             ("", "KAFKA_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH", false),
             (TLS, "KAFKA_LISTENER_NAME_EXTERNAL_SSL_CLIENT_AUTH", false),
@@ -187,6 +193,19 @@ mod tests {
                 is_rejected,
                 "{variable}: {faults:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_boolean_for_bitnamis_variable_is_rejected_only_if_it_could_require_certificates() {
+        for (context, value, is_rejected) in [
+            ("", "false", false),
+            ("", "true", false),
+            (TLS, "false", false),
+            (TLS, "true", true),
+        ] {
+            let (_, faults) = load(&format!("{context} KAFKA_TLS_CLIENT_AUTH={value}"));
+            assert_eq!(!faults.is_empty(), is_rejected, "{value}: {faults:?}");
         }
     }
 

@@ -339,7 +339,7 @@ fn without_effect(key: &str, is_kafkas: bool) -> Result<WithoutEffect, String> {
     }
 }
 
-pub(super) fn is_guarded(key: &str) -> bool {
+fn is_guarded(key: &str) -> bool {
     GUARDED.iter().any(|prefix| key.starts_with(prefix))
 }
 
@@ -359,7 +359,7 @@ pub(super) fn has_known_prefix(key: &str) -> bool {
 }
 
 /// The Levenshtein distance.
-fn distance(a: &str, b: &str) -> usize {
+pub(super) fn distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, from) in a.chars().enumerate() {
