@@ -177,14 +177,17 @@ pub fn examine(
 
 /// Whether a default would override one of `pairs` that has another name.
 fn is_superseded((key, value): &(String, String), pairs: &Pairs) -> bool {
-    let other = match key.as_str() {
+    let others: &[&str] = match key.as_str() {
         "listeners" => return value == KAFKAS_LISTENERS,
-        "advertised.published.host" => "advertised.listeners",
-        "log.dirs" => "log.dir",
-        "node.id" => "broker.id",
+        // Kafka advertises the `listeners` of a file that has no `advertised.listeners`.
+        "advertised.published.host" => &["advertised.listeners", "listeners"],
+        "log.dirs" => &["log.dir"],
+        "node.id" => &["broker.id"],
         _ => return false,
     };
-    pairs.iter().any(|(name, _)| name == other)
+    pairs
+        .iter()
+        .any(|(name, _)| others.contains(&name.as_str()))
 }
 
 /// Whether a message mentions an option that was rejected. Such a message may be spurious, because the option's default was checked in place of the
@@ -425,6 +428,19 @@ mod tests {
         std::fs::write(&path, text).unwrap();
         let set: Vec<String> = set.iter().map(|s| (*s).to_owned()).collect();
         load(Some(&path), &set).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_file_with_its_own_listeners_does_not_get_the_images_published_host() {
+        let pair = |key: &str| (key.to_owned(), "value".to_owned());
+        for (key, expected) in [
+            ("listeners", true),
+            ("advertised.listeners", true),
+            ("num.partitions", false),
+        ] {
+            let default = pair("advertised.published.host");
+            assert_eq!(is_superseded(&default, &vec![pair(key)]), expected, "{key}");
+        }
     }
 
     #[test]
