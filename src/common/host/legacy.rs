@@ -1,6 +1,6 @@
 //! `DOHLE_LEGACY=1` selects the older behavior where two releases disagree and no behavior serves the scripts of both.
 //!
-//! `docs/upgrading-to-0.3.md` lists the effects, and `compat-tests/frozen/transcripts/legacy.txt` tests them. The list is closed: new behavior must be opt-in instead.
+//! The upgrade notes in `docs` list the effects, and `compat-tests/frozen/transcripts/legacy.txt` tests those of 0.3. New behavior must be opt-in instead.
 
 use std::sync::LazyLock;
 

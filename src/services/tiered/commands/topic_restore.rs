@@ -13,9 +13,10 @@ use dohle_command::terminal::{
     eprint_text, is_confirmed, plain, print_json, print_warning, println_line, stderr_is_terminal,
 };
 use dohle_explain::{bytes, span};
+use dohle_host::legacy;
 use dohle_tiered::topic_restore::api::{
-    PURGE_NOTE, Preview, Refusal, Reply, Request, STALE_BACKUP, State, Status, Wanted,
-    parse_deleted_since,
+    ALL_BY_DEFAULT, PURGE_NOTE, Preview, Refusal, Reply, Request, STALE_BACKUP, State, Status,
+    Wanted, parse_deleted_since,
 };
 use serde_json::json;
 
@@ -138,7 +139,9 @@ pub async fn restore(client: &Client, args: RestoreArgs) -> Result<(), Failure> 
         configs: configs.collect::<Result<_, _>>()?,
         replace: args.replace || args.merge,
         merge: args.merge,
-        deleted_since: args.deleted_since,
+        deleted_since: args
+            .deleted_since
+            .or(legacy::is_enabled().then_some(ALL_BY_DEFAULT)),
         discard_records: args.discard_records,
         skip_missing: args.skip_missing,
     };
@@ -157,8 +160,7 @@ pub async fn restore(client: &Client, args: RestoreArgs) -> Result<(), Failure> 
             else {
                 return Err(unexpected());
             };
-            if (wanted.merge || wanted.deleted_since.is_some())
-                && preview.undeleted_offsets.is_none()
+            if (wanted.merge || args.deleted_since.is_some()) && preview.undeleted_offsets.is_none()
             {
                 return Err(
                     "--merge and --deleted-since need 0.5.0 or later on the brokers"

@@ -209,10 +209,9 @@ impl DeletionHook for FinalBackup {
             let (limit, image, time) = (limit.min(MAX_WAIT), &node.metadata(), node.now());
             let mut notes = Vec::new();
             for (key, offsets) in trims.iter().filter(|(key, _)| topics.contains(&key.0)) {
-                let offsets = offsets.clone();
-                notes.push(async move {
-                    replace(node, image, key, Some(&LastTrim { time, offsets })).await
-                });
+                let previous = image.service_record::<LastTrim>(key).ok().flatten();
+                let trim = LastTrim::after(previous, time, offsets.clone());
+                notes.push(async move { replace(node, image, key, Some(&trim)).await });
             }
             // Without its note, a restore brings back earlier deletions too, and says so.
             let noted = timeout(limit * 7 / 8, join_all(notes));

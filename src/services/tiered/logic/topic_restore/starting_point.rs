@@ -10,16 +10,39 @@ use dohle_base::cold::ColdSort;
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_controller::records::services::{OpaqueRecord, ServiceRecord};
 
-/// DeleteRecords requests for different partitions count as one accident if they follow each other within this time.
+/// DeleteRecords requests count as one accident if they follow each other within this time.
 const MAX_PAUSE_MS: i64 = 10_000;
 
-/// The last DeleteRecords request that a partition has received in the grace period. Its leader writes this record before it deletes.
+/// The last series of DeleteRecords requests that a partition has received in the grace period. Its leader writes this record before it deletes.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct LastTrim {
+    /// The time of the last request.
     #[n(0)]
     pub time: TimestampMs,
     #[n(1)]
     pub offsets: Range<Offset>,
+    /// The time of the first request, if there were several.
+    #[n(2)]
+    pub first_time: Option<TimestampMs>,
+}
+
+impl LastTrim {
+    /// The record after a request that deletes `offsets`.
+    pub fn after(previous: Option<Self>, time: TimestampMs, offsets: Range<Offset>) -> Self {
+        let series = previous.filter(|previous| time.0 - previous.time.0 <= MAX_PAUSE_MS);
+        let start = series
+            .as_ref()
+            .map_or(offsets.start, |series| series.offsets.start);
+        Self {
+            time,
+            offsets: start.min(offsets.start)..offsets.end,
+            first_time: series.map(|series| series.began()),
+        }
+    }
+
+    fn began(&self) -> TimestampMs {
+        self.first_time.unwrap_or(self.time)
+    }
 }
 
 impl ServiceRecord for LastTrim {
@@ -94,11 +117,14 @@ pub struct Accident {
 /// The times of the last and the first request of the last series.
 fn last_trims(partitions: &[History]) -> Option<(TimestampMs, TimestampMs)> {
     let trims = partitions.iter().filter_map(|own| own.trim.as_ref());
-    let mut times = Vec::from_iter(trims.map(|trim| trim.time));
-    times.cold_sort_by_key(|time| Reverse(*time));
-    let last = *times.first()?;
-    let join = |first: TimestampMs, time: TimestampMs| match first.0 - time.0 <= MAX_PAUSE_MS {
-        true => time,
+    let mut times = Vec::from_iter(trims.map(|trim| (trim.time, trim.began())));
+    times.cold_sort_by_key(|(time, _)| Reverse(*time));
+    let (last, _) = *times.first()?;
+    let join = |first: TimestampMs, (time, began): (TimestampMs, TimestampMs)| match first.0
+        - time.0
+        <= MAX_PAUSE_MS
+    {
+        true => began.min(first),
         false => first,
     };
     Some((last, times.into_iter().fold(last, join)))
@@ -139,6 +165,7 @@ mod tests {
             trim: trim.map(|at| LastTrim {
                 time: TimestampMs(deletions[at].0.0 - 900),
                 offsets: deletions[at].1..deletions[at].1.plus(100),
+                first_time: None,
             }),
             deletions,
         }
@@ -213,6 +240,18 @@ mod tests {
             ),
             [100]
         );
+    }
+
+    #[test]
+    fn trims_of_one_partition_in_a_row_are_one_accident() {
+        let seconds = [1, 20, 28, 36];
+        let mut repeated = history(&seconds, None);
+        for (time, first) in repeated.deletions.clone() {
+            let previous = repeated.trim.take();
+            repeated.trim = Some(LastTrim::after(previous, time, first..first.plus(100)));
+        }
+        let partitions = [repeated, history(&[15], Some(0)), history(&[2], Some(0))];
+        assert_eq!(starts(&partitions, Accident::default()), [100, 0, 100]);
     }
 
     #[test]
