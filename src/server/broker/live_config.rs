@@ -51,7 +51,7 @@ impl LiveConfig {
     }
 
     pub(crate) fn resolve(&mut self, image: &MetadataImage) -> BrokerConfig {
-        let [cluster, mut node] = self.stored(image).map(|stored| {
+        let [cluster, node] = self.stored(image).map(|stored| {
             let mut applied = stored.clone();
             for option in stored.keys().filter(|option| self.is_ignored(option)) {
                 applied.remove(option);
@@ -59,10 +59,11 @@ impl LiveConfig {
             applied
         });
         self.shortfalls = self.shortfalls_in(image);
+        let mut config = self.file.with_dynamic(&cluster, &node);
         for shortfall in &self.shortfalls {
-            node.insert(shortfall.option, shortfall.applied.as_str().into());
+            config.impose(shortfall.option, &shortfall.applied);
         }
-        self.file.with_dynamic(&cluster, &node)
+        config
     }
 
     /// Whether `resolve` would now override other options, because another broker has changed.

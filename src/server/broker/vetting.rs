@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::registration::is_broker;
 use dohle_base::config::BrokerConfig;
@@ -62,6 +62,7 @@ pub(crate) async fn wait_for_proof(node: &Node) {
 #[derive(Default)]
 pub(crate) struct Vetting {
     brokers_changed: Arc<Notify>,
+    topics_changed: Arc<Notify>,
 }
 
 impl Service for Vetting {
@@ -73,6 +74,9 @@ impl Service for Vetting {
         if !delta.brokers.is_empty() {
             self.brokers_changed.notify_one();
         }
+        if !delta.topics.is_empty() {
+            self.topics_changed.notify_one();
+        }
     }
 
     fn start(&self, context: &Context) -> io::Result<Stop> {
@@ -80,11 +84,12 @@ impl Service for Vetting {
         if node.metadata.duplicates().is_none() {
             return Ok(Stop::default());
         }
-        let mut shutdown = context.shutdown.clone();
+        let (mut shutdown, topics_changed) =
+            (context.shutdown.clone(), Arc::clone(&self.topics_changed));
         let tasks = async move {
             tokio::select! {
                 () = reachability::run(&node, &changed) => {}
-                () = keep_published(&node) => {}
+                () = keep_published(&node, &topics_changed) => {}
                 () = log_objections(&node) => {}
                 _ = shutdown.wait_for(|stopping| *stopping) => {}
             }
@@ -106,15 +111,16 @@ impl Service for Vetting {
     }
 }
 
-/// Only the registered process may write the record, because an unregistration removes it.
-async fn keep_published(node: &Node) {
+/// Only the registered process may write the record, because an unregistration removes it. The record changes when the cluster gets its first partition.
+async fn keep_published(node: &Node, topics_changed: &Notify) {
     let own = own_retention(&node.config(), &node.metadata);
     loop {
-        sleep(PUBLISH_INTERVAL).await;
+        let _ = timeout(PUBLISH_INTERVAL, topics_changed.notified()).await;
         let registered = node.metadata().broker(node.id).map(|own| own.incarnation);
         if registered == Some(node.metadata.incarnation()) {
             publish(&node.metadata, node.id, own.as_ref()).await;
         }
+        sleep(REPORT_INTERVAL).await;
     }
 }
 
@@ -203,7 +209,7 @@ fn duplicate_processes(node: &Node) -> Vec<Slip> {
 fn suspect_brokers(image: &MetadataImage) -> Vec<Slip> {
     let objections = image.lasting_objections().map(|(id, objection)| Slip {
         is_unreachable: matches!(objection, Objection::Unreachable { .. }),
-        shows_options: matches!(objection, Objection::Deletes(_)),
+        shows_options: matches!(objection, Objection::Deletes(_) | Objection::Rejects(_)),
         ..Slip::new(
             id.0,
             Finding {

@@ -107,8 +107,12 @@ pub(crate) async fn hand_over_if_unreachable(node: &Node) -> bool {
         return true;
     }
     let settings = zab_settings::controller_settings(&node.config());
+    let has_uncommitted = |topic, index| {
+        let offsets = node.partitions.by_id(topic, index).map(|log| log.offsets());
+        offsets.is_ok_and(|offsets| offsets.log_end > offsets.high_watermark)
+    };
     let due = long_work::for_partitions(image.partition_count(), || {
-        HandOver::due(&image, node.id, &settings)
+        HandOver::due(&image, node.id, &settings, &has_uncommitted)
     });
     let Some(command) = due else { return true };
     let is_done = matches!(node.metadata.submit(command).await, Ok(Reply::Done(Ok(()))));

@@ -237,6 +237,8 @@ fn open_transaction(_shared: &str) -> Result<()> {
 fn earlier_deletions(_shared: &str) -> Result<()> {
     let (_store, broker) = with_orders(&[])?;
     run(&broker, "log trim orders --before 2 --yes")?;
+    // Requests within ten seconds are one accident.
+    std::thread::sleep(Duration::from_secs(11));
     run(&broker, "topics truncate orders --yes")?;
     run(
         &broker,

@@ -105,6 +105,14 @@ impl BrokerConfig {
         }))
     }
 
+    /// Changes only the effective value, so that the value is not reported as a stored one.
+    #[doc(hidden)]
+    pub fn impose(&mut self, name: &str, text: &str) {
+        if let Some(Err(error)) = self.set(name, text) {
+            crate::warn!(%error, "ignoring an invalid value of other brokers");
+        }
+    }
+
     /// Sets a static value, with or without a unit. A later origin overrides an earlier one. An empty value unsets an option that has no default.
     pub fn set_static(
         &mut self,

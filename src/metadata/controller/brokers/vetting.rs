@@ -5,7 +5,7 @@
 //!
 //! | opaque record | writer | contents |
 //! | --- | --- | --- |
-//! | `broker.retention` | each broker, before it registers | its static options that delete data (`retention.rs`) |
+//! | `broker.retention` | each broker, before it registers | its static options that delete or reject records (`retention.rs`) |
 //! | `broker.reachability` | each witness | the brokers to which it cannot connect (`reachability.rs`) |
 //! | `broker.probation` | the controller adds it, and a witness removes it | marks a broker that has registered without replicas |
 //! | `removed.directories` | the controller | the log directories of unregistered brokers |
@@ -123,9 +123,9 @@ impl Verdicts {
         }
         let electorate = Electorate::of(image);
         for broker in vetted(image) {
-            let deletes = || {
+            let falls_short = || {
                 let shortfalls = electorate.shortfalls(image, broker.id, options.get(&broker.id)?);
-                (!shortfalls.is_empty()).then_some(Objection::Deletes(shortfalls))
+                Objection::of_options(shortfalls)
             };
             let is_unproved = || verdicts.witnesses.iter().any(|id| *id != broker.id);
             let on_probation = || match probations.get(&broker.id)?.was_removed {
@@ -135,7 +135,7 @@ impl Verdicts {
             let objection = verdicts
                 .unreachable(broker.id)
                 .or_else(|| verdicts.shared_address(image, broker, &probations))
-                .or_else(deletes)
+                .or_else(falls_short)
                 .or_else(on_probation);
             verdicts
                 .objections

@@ -281,7 +281,7 @@ impl Cluster {
         for command in self.process(at).prober.commands(&image) {
             self.submit(command);
         }
-        if let Some(command) = HandOver::due(&self.image, node, &SETTINGS)
+        if let Some(command) = HandOver::due(&self.image, node, &SETTINGS, &|_, _| false)
             && self.mutation != Mutation::KeepLeadingWhenUnreachable
         {
             count("hand-overs", 1);

@@ -20,6 +20,8 @@ pub enum Objection {
     },
     /// The broker's static options would delete data that most other brokers keep.
     Deletes(Vec<Shortfall>),
+    /// With its static options, the broker would reject requests that most other brokers serve.
+    Rejects(Vec<Shortfall>),
     /// The broker was unregistered, and has returned with one of its old log directories.
     Removed,
     /// The broker has registered without replicas, and no witness has connected to it yet.
@@ -27,12 +29,22 @@ pub enum Objection {
 }
 
 impl Objection {
+    pub(super) fn of_options(shortfalls: Vec<Shortfall>) -> Option<Self> {
+        let (deleting, rejecting): (Vec<_>, Vec<_>) =
+            shortfalls.into_iter().partition(Shortfall::deletes);
+        match deleting.is_empty() {
+            true => (!rejecting.is_empty()).then_some(Self::Rejects(rejecting)),
+            false => Some(Self::Deletes(deleting)),
+        }
+    }
+
     /// The metric label.
     pub fn label(&self) -> &'static str {
         match self {
             Self::Unreachable { .. } => "unreachable",
             Self::SharedAddress { .. } => "shared address",
             Self::Deletes(_) => "retention",
+            Self::Rejects(_) => "options",
             Self::Removed => "removed",
             Self::Unproved => "unproved",
         }
@@ -55,6 +67,10 @@ impl Objection {
                 "broker {broker} has options that would delete data that most other brokers keep: {}",
                 settings(shortfalls, |shortfall| &shortfall.own)
             ),
+            Self::Rejects(shortfalls) => format!(
+                "broker {broker} has options with which it would reject requests that most other brokers serve: {}",
+                settings(shortfalls, |shortfall| &shortfall.own)
+            ),
             Self::Removed => format!(
                 "broker {broker} was removed from the cluster, but has started again with its old log directory"
             ),
@@ -71,7 +87,7 @@ impl Objection {
                 "the broker applies {} instead",
                 settings(shortfalls, |shortfall| &shortfall.applied)
             )),
-            Self::SharedAddress { .. } | Self::Removed | Self::Unproved => None,
+            Self::SharedAddress { .. } | Self::Rejects(_) | Self::Removed | Self::Unproved => None,
         };
         let effect = "the cluster moves no replicas or leaderships to this broker".to_owned();
         detail.into_iter().chain([effect]).collect()
@@ -85,8 +101,8 @@ impl Objection {
             Self::SharedAddress { .. } => {
                 "give each broker its own address in advertised.listeners, and restart the broker that you have changed".to_owned()
             }
-            Self::Deletes(shortfalls) => format!(
-                "set {} on broker {broker}, and restart it. If you are changing the option on all brokers, continue: it takes effect when half of the others have it",
+            Self::Deletes(shortfalls) | Self::Rejects(shortfalls) => format!(
+                "set {} on broker {broker}, and restart it. If the change is intended, set it as a dynamic config, or make it on half of the other brokers that have replicas",
                 settings(shortfalls, |shortfall| &shortfall.usual)
             ),
             Self::Removed => format!(

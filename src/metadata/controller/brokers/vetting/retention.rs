@@ -1,7 +1,9 @@
-//! Compares the brokers' default retention. One broker's configuration file must not delete data that most other brokers keep.
+//! Compares the brokers' options. One broker's configuration file must not delete data that most other brokers keep, or reject what they serve.
 //!
-//! A leader's retention deletes records on all replicas, and any broker may have to lead after a failover. So a broker with a `Shortfall` is not only
-//! suspect: it also applies the others' value instead of its own. A dynamic config is the operator's explicit choice, and always applies.
+//! A leader's retention deletes records on all replicas, and any broker may have to lead after a failover. So a broker whose `Shortfall` deletes data is
+//! not only suspect: it also applies the others' value instead of its own. A dynamic config is the operator's explicit choice, and always applies.
+//!
+//! Only a broker that is new, or whose own option has changed, can fall short. Another broker's mistake therefore never changes a correct broker.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +22,7 @@ use dohle_base::types::NodeId;
 const RETENTION_MS: &str = "log.retention.ms";
 const RETENTION_BYTES: &str = "log.retention.bytes";
 const POLICY: &str = "log.cleanup.policy";
-const OPTIONS: [&str; 6] = [
+const DELETING: [&str; 6] = [
     RETENTION_MS,
     RETENTION_BYTES,
     POLICY,
@@ -28,10 +30,23 @@ const OPTIONS: [&str; 6] = [
     "log.cleaner.min.compaction.lag.ms",
     "offsets.retention.minutes",
 ];
+/// A higher value accepts more.
+const LIMITS: [&str; 4] = [
+    "message.max.bytes",
+    "socket.request.max.bytes",
+    "log.message.timestamp.before.max.ms",
+    "log.message.timestamp.after.max.ms",
+];
+/// Its value is empty if tiered storage is disabled. A leader with another store cannot read a partition's history.
+const STORE: &str = "remote.log.storage.url";
 const POLICIES: [&str; 2] = ["compact", "delete"];
 
+fn compared() -> impl Iterator<Item = &'static str> {
+    DELETING.into_iter().chain(LIMITS).chain([STORE])
+}
+
 pub(super) fn is_compared(option: &str) -> bool {
-    OPTIONS.contains(&option)
+    compared().any(|known| known == option)
 }
 
 /// How much a value keeps; higher keeps more. A number has one scale. A cleanup policy has two, one for each way of removing records.
@@ -65,16 +80,27 @@ impl Keeps {
         let Self([own_first, own_second]) = self;
         Self([own_first.max(first), own_second.max(second)])
     }
+
+    /// The value that keeps only what both keep.
+    fn at_most(self, Self([first, second]): Self) -> Self {
+        let Self([own_first, own_second]) = self;
+        Self([own_first.min(first), own_second.min(second)])
+    }
 }
 
-/// The static values of a broker's options that delete data.
+type Values = BTreeMap<String, String>;
+
+/// The static values of a broker's compared options.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RetentionOptions {
     /// A part of the incarnation id. A later process of an earlier release leaves the record unchanged.
     #[n(0)]
     process: u64,
     #[n(1)]
-    values: BTreeMap<String, String>,
+    values: Values,
+    /// The most that the others can demand of this process: what they demanded when it started. Empty until the cluster has a partition.
+    #[n(2)]
+    ceilings: Values,
 }
 
 impl ServiceRecord for RetentionOptions {
@@ -88,7 +114,7 @@ impl OpaqueRecord for RetentionOptions {}
 #[derive(Encode, Decode)]
 pub(super) struct PublishedOptions {
     #[n(7)]
-    values: BTreeMap<String, String>,
+    values: Values,
 }
 
 impl ServiceRecord for PublishedOptions {
@@ -107,20 +133,53 @@ impl RetentionOptions {
                 let defaults = topic::resolve(&config, &ConfigOverrides::new());
                 Some(defaults.retention_ms.to_string())
             }
+            STORE => {
+                let url = config.remote_log_storage_url.as_deref();
+                let url = url.filter(|_| config.remote_log_storage_system_enable);
+                Some(url.unwrap_or_default().trim_end_matches('/').to_owned())
+            }
             _ => config.get(option),
         };
-        let values = OPTIONS.into_iter();
-        let values = values.filter_map(|option| Some((option.to_owned(), value(option)?)));
+        let values = compared().filter_map(|option| Some((option.to_owned(), value(option)?)));
         Self {
             process: incarnation.as_u64_pair().1,
             values: values.collect(),
+            ceilings: Values::new(),
         }
     }
 
     /// `None` if the record is stored already.
     pub fn publish(&self, image: &MetadataImage, id: NodeId) -> Option<Command> {
-        (Self::stored(image, id).as_ref() != Some(self))
-            .then(|| image.replace_service_record(&id, Some(self)))
+        let record = Some(self.with_ceilings(image, id));
+        (Self::stored(image, id) != record)
+            .then(|| image.replace_service_record(&id, record.as_ref()))
+    }
+
+    fn with_ceilings(&self, image: &MetadataImage, id: NodeId) -> Self {
+        let mut record = self.clone();
+        match Self::stored(image, id) {
+            Some(stored) if stored.process == self.process && !stored.ceilings.is_empty() => stored,
+            _ if image.partition_count() == 0 => record,
+            stored => {
+                let electorate = Electorate::of(image);
+                // A new broker has no ceilings yet. Any other is held to what its previous process applied.
+                record.ceilings = match stored {
+                    Some(previous) => electorate.demands(id, &previous),
+                    None if image.broker(id).is_some() => {
+                        let mut values = self.values.clone();
+                        values.extend(
+                            Self::of_earlier_release(image, id)
+                                .into_iter()
+                                .flat_map(|previous| previous.values),
+                        );
+                        values
+                    }
+                    None => Values::new(),
+                };
+                record.ceilings = electorate.demands(id, &record);
+                record
+            }
+        }
     }
 
     fn stored(image: &MetadataImage, id: NodeId) -> Option<Self> {
@@ -140,12 +199,16 @@ impl RetentionOptions {
             .values
             .retain(|option, _| [RETENTION_MS, RETENTION_BYTES].contains(&option.as_str()));
         options.values.extend(published.values);
+        options.values.remove(STORE);
         Some(options)
     }
 
     /// The options that broker `id` must override. The broker need not be registered yet.
     pub fn shortfalls(&self, image: &MetadataImage, id: NodeId) -> Vec<Shortfall> {
-        Electorate::of(image).shortfalls(image, id, self)
+        let record = self.with_ceilings(image, id);
+        let mut all = Electorate::of(image).shortfalls(image, id, &record);
+        all.retain(Shortfall::deletes);
+        all
     }
 }
 
@@ -157,7 +220,7 @@ pub fn is_affected_by(delta: &MetadataDelta) -> bool {
         || delta.service_records::<Probation>().next().is_some()
 }
 
-/// A static option that would delete data that most other brokers keep.
+/// A static option that would delete data that most other brokers keep, or reject what they serve.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shortfall {
     pub option: &'static str,
@@ -168,6 +231,12 @@ pub struct Shortfall {
     pub applied: String,
 }
 
+impl Shortfall {
+    pub(super) fn deletes(&self) -> bool {
+        DELETING.contains(&self.option)
+    }
+}
+
 fn dynamic<'a>(image: &'a MetadataImage, id: NodeId, option: &str) -> Option<&'a str> {
     let of = |name: &str| image.configs(ConfigResourceType::Broker, name).get(option);
     Some(of(&id.to_string()).or_else(|| of(""))?.as_str())
@@ -175,23 +244,22 @@ fn dynamic<'a>(image: &'a MetadataImage, id: NodeId, option: &str) -> Option<&'a
 
 /// The effective values of the brokers that have a say: all that are registered, except edge brokers and those on probation. A broker that is down
 /// keeps its say, so that a restart changes no verdict.
-pub(super) struct Electorate(BTreeMap<&'static str, Vec<(NodeId, Keeps)>>);
+pub(super) struct Electorate(BTreeMap<&'static str, Vec<(NodeId, String)>>);
 
 impl Electorate {
     pub fn of(image: &MetadataImage) -> Self {
-        let mut votes: BTreeMap<&str, Vec<(NodeId, Keeps)>> = BTreeMap::new();
+        let mut votes: BTreeMap<&str, Vec<(NodeId, String)>> = BTreeMap::new();
         for broker in image.brokers().filter(|broker| !broker.observes) {
             let id = broker.id;
             let options = RetentionOptions::stored(image, id)
                 .or_else(|| RetentionOptions::of_earlier_release(image, id))
                 .filter(|_| !image.has_service_record::<Probation>(&id));
-            let Some(options) = options else { continue };
-            for option in OPTIONS {
-                let value = dynamic(image, id, option);
-                let value = value.or_else(|| options.values.get(option).map(String::as_str));
-                let keeps = value.and_then(|value| Keeps::parse(option, value));
+            let Some(mut options) = options else { continue };
+            for option in compared() {
+                let value = dynamic(image, id, option).map(str::to_owned);
+                let value = value.or_else(|| options.values.remove(option));
                 let votes = votes.entry(option).or_default();
-                votes.extend(keeps.map(|keeps| (id, keeps)));
+                votes.extend(value.map(|value| (id, value)));
             }
         }
         Self(votes)
@@ -203,30 +271,64 @@ impl Electorate {
         id: NodeId,
         options: &RetentionOptions,
     ) -> Vec<Shortfall> {
-        let shortfall = |option: &'static str| {
-            let own = Keeps::parse(option, options.values.get(option)?)?;
-            let usual = self.usual(option, id)?;
-            let applied = own.with(usual);
-            (applied != own && dynamic(image, id, option).is_none()).then(|| Shortfall {
-                option,
-                own: own.show(option),
-                usual: usual.show(option),
-                applied: applied.show(option),
-            })
-        };
-        OPTIONS.into_iter().filter_map(shortfall).collect()
+        let is_static = |option: &&str| dynamic(image, id, option).is_none();
+        let all = compared().filter(is_static);
+        all.filter_map(|option| self.shortfall(option, id, options))
+            .collect()
     }
 
-    fn usual(&self, option: &str, except: NodeId) -> Option<Keeps> {
-        let others = self.0.get(option)?.iter().filter(|(id, _)| *id != except);
-        let (firsts, seconds): (Vec<i64>, Vec<i64>) = others
-            .map(|(_, Keeps([first, second]))| (*first, *second))
-            .unzip();
-        // More than half of the values are at least the lower median.
-        let lower_median = |mut values: Vec<i64>| {
-            let middle = values.len().checked_sub(1)? / 2;
-            Some(*values.select_nth_unstable(middle).1)
-        };
-        Some(Keeps([lower_median(firsts)?, lower_median(seconds)?]))
+    /// The values with which the broker would not fall short.
+    fn demands(&self, id: NodeId, options: &RetentionOptions) -> Values {
+        let mut values = options.values.clone();
+        for shortfall in compared().filter_map(|option| self.shortfall(option, id, options)) {
+            values.insert(shortfall.option.to_owned(), shortfall.applied);
+        }
+        values
     }
+
+    fn shortfall(
+        &self,
+        option: &'static str,
+        id: NodeId,
+        options: &RetentionOptions,
+    ) -> Option<Shortfall> {
+        let own = options.values.get(option)?.as_str();
+        let ceiling = options.ceilings.get(option).map(String::as_str);
+        let others = self.0.get(option)?.iter().filter(|(other, _)| *other != id);
+        let others = Vec::from_iter(others.map(|(_, value)| value.as_str()));
+        let [own, usual, applied] = if option == STORE {
+            let usual = majority(others).filter(|usual| !usual.is_empty())?;
+            let is_demanded = ceiling.is_none_or(|ceiling| ceiling == usual);
+            [own, usual, if is_demanded { usual } else { own }].map(str::to_owned)
+        } else {
+            let parse = |value: &str| Keeps::parse(option, value);
+            let usual = lower_median(others.into_iter().filter_map(parse))?;
+            let ceiling = ceiling.and_then(parse);
+            let (own, usual) = (parse(own)?, usual.at_most(ceiling.unwrap_or(usual)));
+            [own, usual, own.with(usual)].map(|keeps| keeps.show(option))
+        };
+        (applied != own).then_some(Shortfall {
+            option,
+            own,
+            usual,
+            applied,
+        })
+    }
+}
+
+/// More than half of the values keep at least this much.
+fn lower_median(values: impl Iterator<Item = Keeps>) -> Option<Keeps> {
+    let (firsts, seconds) = values.map(|Keeps([first, second])| (first, second)).unzip();
+    let median = |mut values: Vec<i64>| {
+        let middle = values.len().checked_sub(1)? / 2;
+        Some(*values.select_nth_unstable(middle).1)
+    };
+    Some(Keeps([median(firsts)?, median(seconds)?]))
+}
+
+fn majority(mut values: Vec<&str>) -> Option<&str> {
+    values.sort_unstable();
+    let middle = *values.get(values.len() / 2)?;
+    let count = values.iter().filter(|value| **value == middle).count();
+    (count * 2 > values.len()).then_some(middle)
 }

@@ -95,7 +95,7 @@ fn reassign(image: &mut MetadataImage, to: &[i32], throttled: Option<bool>) -> b
 }
 
 fn hand_over(image: &mut MetadataImage, id: i32) -> bool {
-    let command = HandOver::due(image, NodeId(id), &SETTINGS);
+    let command = HandOver::due(image, NodeId(id), &SETTINGS, &|_, _| false);
     command.is_some_and(|command| run(image, command) == Reply::Done(Ok(())))
 }
 
@@ -189,6 +189,8 @@ fn a_hand_over_is_never_unclean() {
     change.elr = Some([NodeId(3)].into_iter().collect());
     let min_isr = Record::topic_config("t", "min.insync.replicas", "2");
     commit(&mut image, &[min_isr, Record::PartitionChange(change)]);
+    let with_uncommitted = HandOver::due(&image, NodeId(1), &SETTINGS, &|_, _| true);
+    assert!(with_uncommitted.is_none(), "acks=1 records would be lost");
     assert!(hand_over(&mut image, 1));
     assert_eq!(
         (state(&image).leader.0, state(&image).recovering),
@@ -286,6 +288,71 @@ fn new_brokers_cannot_outvote_the_old_ones() {
     (4..=9).for_each(|id| start(&mut image, id, &[]));
     probe(&mut image, &[1, 2, 3, 4, 5], &[]);
     assert!((4..=9).all(|id| label(&image, id) == "retention"));
+}
+
+/// Like `cluster`, but the brokers have published their ceilings.
+fn settled(count: i32, options: Options) -> MetadataImage {
+    let mut image = cluster_of(&[]);
+    (1..=count).for_each(|id| start(&mut image, id, options));
+    partition_of(&mut image, &[1], &[1], 1);
+    (1..=count).for_each(|id| start(&mut image, id, options));
+    image
+}
+
+#[test]
+fn other_brokers_never_make_an_unchanged_broker_suspect() {
+    for line in [
+        ("log.retention.hours", "1"),
+        ("log.cleanup.policy", "compact"),
+        ("message.max.bytes", "5"),
+    ] {
+        for count in 1..=3 {
+            let mut image = settled(count, &[line]);
+            (4..=9).for_each(|id| start(&mut image, id, &[]));
+            probe(&mut image, &[1], &[]);
+            start(&mut image, 2, &[]);
+            assert_eq!(label(&image, 1), "none", "{line:?} on {count}");
+            start(&mut image, 1, &[line]);
+            assert_eq!(label(&image, 1), "none", "{line:?} on {count}");
+        }
+    }
+}
+
+#[test]
+fn a_restart_does_not_end_a_shortfall() {
+    let mut image = settled(2, KEEP);
+    for id in [2, 2, 3, 3] {
+        start(&mut image, id, &[]);
+        assert_eq!(label(&image, id), "retention");
+        start(&mut image, 1, KEEP);
+        assert_eq!(applied(&image, id), ["log.retention.ms=-1"]);
+        start(&mut image, 2, KEEP);
+    }
+}
+
+#[test]
+fn a_broker_that_would_reject_what_the_others_serve_is_suspect() {
+    const TIERED: (&str, &str) = ("remote.log.storage.system.enable", "true");
+    const URL: &str = "remote.log.storage.url";
+    let (large, store) = (("message.max.bytes", "5000000"), (URL, "s3://a"));
+    let table: [(Options, Options, &str); 7] = [
+        (&[large], &[], "options"),
+        (&[], &[large], "none"),
+        (&[TIERED, store], &[], "options"),
+        (&[TIERED, store], &[store], "options"),
+        (&[TIERED, store], &[TIERED, (URL, "s3://b")], "options"),
+        (&[TIERED, store], &[TIERED, (URL, "s3://a/")], "none"),
+        (&[], &[TIERED, store], "none"),
+    ];
+    for (usual, own, expected) in table {
+        let mut image = settled(3, usual);
+        start(&mut image, 4, own);
+        probe(&mut image, &[1], &[]);
+        assert_eq!(label(&image, 4), expected, "{own:?}");
+        // A rolling restart with the new options ends without an objection.
+        (1..=3).for_each(|id| start(&mut image, id, own));
+        assert!(image.lasting_objections().next().is_none(), "{own:?}");
+    }
 }
 
 #[test]
