@@ -33,6 +33,7 @@ mod link_oauth;
 mod listeners;
 mod login;
 mod metadata_formats;
+mod operator_slips;
 mod option_drift;
 mod partition_capacity;
 mod process;

@@ -215,6 +215,9 @@ fn round(cluster: &Cluster, cells: &mut [Cell], signal: Signal) -> Result<()> {
             NO_FILE.clone_into(&mut cell.result);
         }
     }
+    if cells.iter().any(|cell| cell.file.ends_with(".journal")) {
+        std::fs::write(data.join("accept-lost-records"), "")?;
+    }
     cluster.restart(VICTIM)?;
     cluster.wait_until_whole()?;
     consume(cluster, cells, "after the restart")?;

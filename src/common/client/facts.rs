@@ -21,6 +21,7 @@ pub mod services;
 mod slow_replicas;
 mod snapshot;
 mod stalled_disk;
+mod storage;
 mod suspects;
 pub mod tiers;
 
@@ -50,6 +51,7 @@ pub use retention_hold::{expiries, is_retention_held, with_retention_hold};
 pub use slow_replicas::{slow_replicas, slow_replicas_in};
 pub use snapshot::{GroupSnapshot, Snapshot, snapshot};
 pub use stalled_disk::with_stalled_disks;
+pub use storage::with_storage;
 pub use suspects::with_suspects;
 pub use tiers::{offloading_topics, tier_usages};
 

@@ -27,6 +27,7 @@ pub mod retention;
 pub mod retention_hold;
 pub mod slow_replicas;
 pub mod stalled_disk;
+pub mod storage;
 pub mod suspects;
 pub mod tiers;
 pub mod traffic;

@@ -20,6 +20,7 @@ mod losses;
 mod maintenance;
 pub mod mirroring;
 pub mod moving;
+mod old_copy;
 mod produce_error;
 mod quorum;
 mod reading;
@@ -74,6 +75,7 @@ use dohle_partition_logic::assignment::Assignment;
 use dohle_partition_logic::byte_counts::ByteCounts;
 use dohle_partition_logic::catch_up::Lag;
 use dohle_partition_logic::flush_state::FlushState;
+use dohle_partition_logic::old_copy::CopyCheck;
 use dohle_partition_logic::record_age::RecordAges;
 use dohle_partition_logic::role::Role;
 use dohle_partition_logic::serving::Access;
@@ -103,6 +105,9 @@ struct State {
     assignment: Assignment,
     role: Role<Leading>,
     trust: Trust,
+    copy_check: CopyCheck,
+    /// A stale log has been saved as a stray, but not discarded yet.
+    is_copy_saved: bool,
     lag: Lag,
     /// Keeps a loss of records across a restart.
     losses: Option<Arc<LossCheckpoint>>,
@@ -175,6 +180,8 @@ impl Partition {
                 assignment: Assignment::UNKNOWN,
                 role: Role::Follower,
                 trust: Trust::default(),
+                copy_check: CopyCheck::COMPLETE,
+                is_copy_saved: false,
                 lag: Lag::default(),
                 losses: None,
                 health: Health::default(),

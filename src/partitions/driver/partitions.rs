@@ -21,7 +21,7 @@ use std::sync::{Arc, PoisonError};
 use crossbeam_utils::sync::{ShardedLock, ShardedLockReadGuard, ShardedLockWriteGuard};
 use parking_lot::Mutex;
 
-pub use self::losses::detect_old_copies;
+pub use self::losses::{detect_old_copies, only_replicas};
 use self::lost_replicas::RecreatedReplicas;
 pub use self::topic_configs::TopicConfigs;
 use super::connection_failures::ConnectionFailures;
@@ -424,7 +424,7 @@ impl Partitions {
         }
     }
 
-    /// Called after startup to rename the logs that are not in the metadata to strays. They are not deleted, because only the operator can tell why
+    /// Called after startup to rename the logs that are not in the metadata to strays. Only `storage::strays` may delete them, because it is not known why
     /// they exist: their topic may have been deleted while this node was down, the metadata may be older than the logs, or an operator may have put
     /// them there.
     pub fn put_strays_aside(&self, now: TimestampMs) {

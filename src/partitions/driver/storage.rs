@@ -21,5 +21,7 @@ pub(crate) mod repair_signals;
 pub mod repairs;
 pub mod replica_mover;
 pub mod space_watch;
+pub mod storage_report;
+pub mod strays;
 pub(crate) mod upkeep;
 pub mod write_window;

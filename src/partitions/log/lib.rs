@@ -20,12 +20,15 @@ pub mod test_txn;
 
 pub use directory::claim::Admitted;
 pub use directory::journal::{Journal, JournalError};
+pub use directory::journal_check::JournalFault;
 pub use directory::journal_preparation::Urgency;
 pub use directory::journal_replay::has_unreplayed_journal;
 pub use directory::log_manager::{LogManager, OpenError, ZAB_DIR};
 pub use directory::replica_store::inventory::LogFolder;
 pub use directory::replica_store::losses::{Loss, LossCheckpoint};
+pub use directory::replica_store::missing_files::{ACCEPT_LOSS, MissingFile, OnlyReplica};
 pub use directory::replica_store::stopped::StoppedLogs;
+pub use directory::replica_store::stray_list::Stray;
 pub use directory::replica_store::summary::SummaryWriter;
 pub use directory::replica_store::{
     CheckpointDraft, CheckpointKind, CutLog, FoundLog, ReplicaStore,
@@ -47,6 +50,7 @@ pub use partition::read::TimeSearch;
 pub use partition::read::search_batches;
 pub use partition::retention::FilesToDelete;
 pub use partition::schedule::{LogSchedule, LogTask};
+pub use partition::sync_stamp::SyncStampFile;
 pub use producers::expiry_marker::ExpiryMarker;
 pub use producers::lost_batches::MIN_RESTORE_EPOCH_GAP;
 pub use producers::memory_limit::MIN_PRODUCER_EXPIRATION_MS;

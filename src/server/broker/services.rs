@@ -18,7 +18,7 @@ use dohle_node::hooks::Hooks;
 use dohle_node::links::Links;
 use dohle_node::monitoring::{rates, slow_replicas};
 use dohle_node::{follower_probes, peer_clocks};
-use dohle_partition_driver::storage::directory_reports;
+use dohle_partition_driver::storage::{directory_reports, strays};
 use dohle_partition_driver::{handover, isolation, isr_sender};
 use dohle_service::{Context, Service, Services, Stop, Task};
 
@@ -81,6 +81,9 @@ pub(crate) fn list(
     let tasks: Vec<Arc<dyn Service>> = vec![
         Arc::new(Task("directory-reports", |node, stop| {
             directory_reports::run(node.replicas.clone(), stop)
+        })),
+        Arc::new(Task("strays", |node, stop| {
+            strays::run(node.replicas.clone(), stop)
         })),
         Arc::new(Task("registration", registration::keep)),
         Arc::new(Task("capacity-reports", crate::capacity::keep_reported)),

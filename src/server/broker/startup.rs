@@ -49,7 +49,9 @@ use dohle_node::links::Links;
 use dohle_node::monitoring::collectors::NodeCollector;
 use dohle_node::monitoring::readiness::Phase;
 use dohle_node::{CheckListeners, Node, NodeParts};
-use dohle_partition_driver::partitions::{Partitions, TopicConfigs, detect_old_copies};
+use dohle_partition_driver::partitions::{
+    Partitions, TopicConfigs, detect_old_copies, only_replicas,
+};
 use dohle_partition_driver::replica_fetcher::{FetcherParts, ReplicaFetchers};
 use dohle_partition_driver::replication_quotas::ReplicationQuotas;
 use dohle_security::authorizer::configured as authorizer;
@@ -184,6 +186,7 @@ fn open_log_dirs(
         lost_metadata: has_others,
     });
     logs.limit_open_files(listeners.files().segments_beside(0));
+    logs.check_files()?;
     metadata_repair::run(&logs, &RealStorage, me, has_others, metrics)?;
     if has_others {
         logs.forget_lost_vote()?;
@@ -230,7 +233,8 @@ fn load_partitions(
     let configs = TopicConfigs::new(image, &defaults);
     let config_of = |topic: &str| LogConfig::from(&*configs.of(topic));
     let threads = usize::try_from(config.num_recovery_threads_per_data_dir).unwrap_or(1);
-    let found = logs.load(&config_of, threads, &http.readiness.recovery)?;
+    let required = || only_replicas(&configs, NodeId(config.node_id));
+    let found = logs.load_requiring(&required, &config_of, threads, &http.readiness.recovery)?;
     let journal_bytes = u64::try_from(config.log_durable_journal_bytes).unwrap_or(0);
     if journal_bytes > 0 && !config.is_set("log.durable.journal.bytes") {
         for store in logs.stores() {

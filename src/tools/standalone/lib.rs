@@ -72,6 +72,7 @@ impl RecoveredNode {
             other_files: config.log_dirs_allow_other_files,
             lost_metadata: false,
         });
+        logs.check_files()?;
         logs.restore_identities(&RealStorage, node)?;
         match logs.claim(node, None) {
             // Tolerate missing metadata, but claim the directories only after the user has confirmed, because the first directory may merely be

@@ -500,6 +500,7 @@ pub fn lost_log() -> Result<()> {
     node.end(Signal::TERM)?;
 
     fs::remove_dir_all(node.data_dir().join("t-0"))?;
+    fs::write(node.data_dir().join("accept-lost-records"), "")?;
     node.launch()?;
     run(&node, "produce t --key b later")?;
     let report = finding(&node, "--before-truncation")?;

@@ -127,13 +127,19 @@ impl LogDir {
         self.logs.load(Ordering::Relaxed)
     }
 
-    /// The number of stray logs: those found at startup, and those renamed since.
+    /// The number of stray logs: those found at startup or renamed since, until they are deleted.
     pub fn stray_count(&self) -> usize {
         self.strays.load(Ordering::Relaxed)
     }
 
     pub fn strays_added(&self, count: usize) {
         self.strays.fetch_add(count, Ordering::Relaxed);
+    }
+
+    pub fn strays_removed(&self, count: usize) {
+        let subtract = |strays: usize| Some(strays.saturating_sub(count));
+        // The closure never declines.
+        let _ = (self.strays).fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
     }
 
     pub fn log_added(&self) {

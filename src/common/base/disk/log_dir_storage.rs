@@ -306,6 +306,18 @@ impl Storage for LogDirStorage {
         })
     }
 
+    fn dangling_links(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.watch(dir, "cannot list a directory", is_broken_disk, |s| {
+            self.with_room(|| s.dangling_links(dir))
+        })
+    }
+
+    fn link_or_copy(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.watch(from, "cannot copy a file", is_failed_read, |s| {
+            s.link_or_copy(from, to)
+        })
+    }
+
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         self.watch(dir, "cannot create a directory", is_broken_disk, |s| {
             s.create_dir_all(dir)

@@ -16,6 +16,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use dohle_platform::{USES_FALLBACKS, set_direct};
 use rustix::io::Errno;
 
+use super::log_dir::META_PROPERTIES;
 use super::open_files::OpenFiles;
 use super::{failed_writes, private};
 use crate::cold::ColdSort;
@@ -55,7 +56,7 @@ pub trait FileSystem: Debug + Send + Sync {
 /// A tree of files. `LogDirStorage` must forward every method, including those with a default implementation.
 pub trait Storage: Debug + Send + Sync {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
-    /// The entries of a directory, sorted by name.
+    /// The entries of a directory, sorted by name. A symbolic link is described by its target, and a dangling one as an empty file.
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>>;
 
     /// Like `list`, and also returns when an entry last changed, if the storage tracks that. Unlike a modification time, a program cannot set it back.
@@ -64,6 +65,11 @@ pub trait Storage: Debug + Send + Sync {
         dir: &Path,
     ) -> io::Result<(Vec<DirEntry>, Option<TimestampMs>)> {
         Ok((self.list(dir)?, None))
+    }
+
+    /// The names of a directory's symbolic links whose targets are missing. Much faster than `list`.
+    fn dangling_links(&self, _dir: &Path) -> io::Result<Vec<String>> {
+        Ok(Vec::new())
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
@@ -77,6 +83,10 @@ pub trait Storage: Debug + Send + Sync {
     }
     /// Replaces `to` if it exists.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Gives a file a second name, or else makes a synced copy of it.
+    fn link_or_copy(&self, from: &Path, to: &Path) -> io::Result<()> {
+        copy_file(self, from, to)
+    }
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
     fn exists(&self, path: &Path) -> bool;
@@ -253,6 +263,26 @@ fn replace(
     }
 }
 
+fn copy_file(storage: &(impl Storage + ?Sized), from: &Path, to: &Path) -> io::Result<()> {
+    let source = storage.open(from, OpenMode::Read)?;
+    let copy = storage.open(to, OpenMode::Create)?;
+    let (mut buffer, mut position) = (vec![0; READ_IN_STEP_BYTES], 0);
+    loop {
+        let len = source.read_at(&mut buffer, position)?;
+        if len == 0 {
+            return copy.sync_data();
+        }
+        copy.write_at(&mut [IoSlice::new(buffer.split_at(len).0)], position)?;
+        position += len as u64;
+    }
+}
+
+/// The target of a symbolic link, unless it is missing or is an entry of a log directory. Such a log would be found twice, and one copy deleted.
+fn link_target(link: &Path) -> Option<fs::Metadata> {
+    let is_alias = link.join("..").join(META_PROPERTIES).exists();
+    fs::metadata(link).ok().filter(|_| !is_alias)
+}
+
 /// The operating system's file system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealStorage;
@@ -308,6 +338,11 @@ impl Storage for RealStorage {
             let Ok(name) = entry.file_name().into_string() else {
                 continue;
             };
+            let metadata = match metadata.is_symlink() {
+                true => link_target(&entry.path()).unwrap_or(metadata),
+                false => metadata,
+            };
+            let has_len = !metadata.is_dir() && !metadata.is_symlink();
             let ms = metadata
                 .ctime()
                 .saturating_mul(1000)
@@ -316,11 +351,30 @@ impl Storage for RealStorage {
             entries.push(DirEntry {
                 name,
                 is_dir: metadata.is_dir(),
-                len: if metadata.is_dir() { 0 } else { metadata.len() },
+                len: if has_len { metadata.len() } else { 0 },
             });
         }
         entries.cold_sort();
         Ok((entries, changed))
+    }
+
+    fn dangling_links(&self, dir: &Path) -> io::Result<Vec<String>> {
+        let mut names = Vec::new();
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            if entry.file_type().is_ok_and(|kind| kind.is_symlink()) && !entry.path().exists() {
+                names.extend(entry.file_name().into_string());
+            }
+        }
+        Ok(names)
+    }
+
+    fn link_or_copy(&self, from: &Path, to: &Path) -> io::Result<()> {
+        match fs::hard_link(from, to) {
+            // Copying to an existing name could overwrite the source itself.
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => copy_file(self, from, to),
+            linked => linked,
+        }
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {

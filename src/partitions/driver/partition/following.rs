@@ -330,6 +330,7 @@ impl Partition {
         let previous_end = state.log.log_end_offset();
         state.check_settled().map_err(|_| FollowError::Stale)?;
         self.detect_loss(&mut state, sent.high_watermark)?;
+        self.check_copy(&mut state, sent, now)?;
         if !sent.records.is_empty() && self.lacks_space_to_replicate(&state, sent) {
             // Still apply the leader's log start offset, because doing so frees space.
             state.take_marks(sent.high_watermark, sent.log_start);

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::{Partitions, Slot};
+use super::{Partitions, Slot, TopicConfigs};
 use crate::partition::Partition;
 use dohle_base::types::{NodeId, TopicId, TopicPartition};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::DirectoryId;
-use dohle_log::{LogManager, Loss, OpenError, PartitionLog, ReplicaStore};
+use dohle_log::{LogManager, Loss, OnlyReplica, OpenError, PartitionLog, ReplicaStore};
 use dohle_partition_logic::trust::LogConfidence;
 
 /// Records a loss for the directories that were restored from an old copy. Must be called before the logs are loaded, and before this process registers.
@@ -26,6 +26,25 @@ pub fn detect_old_copies(
     logs.detect_old_copies(last_run.epoch, |dir| {
         last_run.directories.contains(&DirectoryId(dir.0))
     })
+}
+
+/// The partitions that replication cannot restore, for `LogManager::load_requiring`.
+pub fn only_replicas(configs: &TopicConfigs<'_>, me: NodeId) -> Vec<OnlyReplica> {
+    let mut found = Vec::new();
+    for topic in configs.image.topics() {
+        for (index, state) in topic.partitions() {
+            if state.replicas.len() == 1 && state.replicas.contains(&me) {
+                let assigned = state.directory(me);
+                found.push(OnlyReplica {
+                    name: TopicPartition::new(Arc::clone(&topic.name), index.0),
+                    topic_id: topic.id,
+                    directory: (!assigned.is_reserved()).then_some(TopicId(assigned.0)),
+                    has_durable_acks: configs.of(&topic.name).durable_acks && !state.volatile,
+                });
+            }
+        }
+    }
+    found
 }
 
 impl Partitions {

@@ -101,6 +101,8 @@ impl Partitions {
         }
         if kind == CheckpointKind::HighWatermark {
             self.write_resume_points(&changed);
+            let now = self.deletion_clock().corrected(dohle_host::wall_clock());
+            changed.iter().for_each(|log| log.store_sync_stamp(now));
         }
         self.checkpoint_losses(kind);
     }

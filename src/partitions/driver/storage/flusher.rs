@@ -45,6 +45,8 @@ pub(crate) const JOURNAL_PART_BYTES: u32 = 128 << 10;
 /// The minimum time between the starts of rounds with several partitions. Disks limit the syncs per second, often by stalling for the rest of a 100
 /// ms period once that period's allowance is used up. A little batching is better than hitting that limit.
 const GATHER: Duration = Duration::from_micros(500);
+/// Startup recognizes a copy of the journal that lacks the writes of more than this time.
+const MARK_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -173,14 +175,20 @@ impl Flusher {
                     })
                     .is_ok()
             };
-            let mut gathered = Instant::now();
+            let (mut gathered, mut next_mark) = (Instant::now(), Instant::now());
             while let Some(dirty) = self.next_round(gathered) {
                 if dirty.len() > 1 {
                     gathered = Instant::now() + GATHER;
                 }
                 progress.during(|| rounds.run(self, dirty, disk));
                 self.files.start_threads(spawn, disk, progress);
-                gathered = gathered.max(Instant::now() + self.segments.throttle());
+                let now = Instant::now();
+                // The round's producers have their responses by now.
+                if let Some(journal) = self.journal.as_ref().filter(|_| now >= next_mark) {
+                    progress.during(|| journal.store_marks());
+                    next_mark = now + MARK_INTERVAL;
+                }
+                gathered = gathered.max(now + self.segments.throttle());
             }
         });
         // Flush the partitions that the other threads have queued again.

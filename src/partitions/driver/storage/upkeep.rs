@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use super::deletion_clock::DeletionClock;
 use dohle_base::fairness::Pool;
 use dohle_base::memory::Budget;
-use dohle_base::types::{PartitionId, TopicId};
+use dohle_base::types::{PartitionId, TopicId, TopicPartition};
 use dohle_log::{CheckpointKind, LogSchedule};
 use dohle_partition_logic::compaction_backoff::Postponed;
 
@@ -25,6 +25,8 @@ pub(crate) struct Upkeep {
     pub postponed: Mutex<BTreeMap<(TopicId, PartitionId), Postponed>>,
     /// See `Partitions::sweep_removed`.
     pub remaining_sweeps: AtomicU32,
+    /// The first partitions whose old copies this process has discarded, for `dohle explain`.
+    pub recopied: Mutex<Vec<TopicPartition>>,
 }
 
 impl Upkeep {
@@ -36,6 +38,15 @@ impl Upkeep {
             unsettled: Mutex::default(),
             postponed: Mutex::default(),
             remaining_sweeps: AtomicU32::new(0),
+            recopied: Mutex::default(),
+        }
+    }
+
+    pub fn note_recopy(&self, name: TopicPartition) {
+        const MAX_NAMES: usize = 20;
+        let mut recopied = self.recopied.lock();
+        if recopied.len() < MAX_NAMES {
+            recopied.push(name);
         }
     }
 }

@@ -20,7 +20,10 @@ impl LogManager {
     /// Call this once all logs in the directory are closed and all checkpoints are written and durable. `epoch` is `None` if the broker was not
     /// registered.
     pub fn mark_clean(&self, dir: &LogDir, epoch: Option<Zxid>) -> io::Result<()> {
-        self.store_of(dir.path())?.check_all_closed()?;
+        let store = self.store_of(dir.path())?;
+        store.check_all_closed()?;
+        // An earlier release would leave the list behind when it starts.
+        store.release_journal()?;
         let epoch = epoch.and_then(|epoch| i64::try_from(epoch.0).ok());
         let text = format!("{BEFORE}{}{AFTER}", epoch.unwrap_or(-1));
         let path = dir.path().join(CLEAN_SHUTDOWN);

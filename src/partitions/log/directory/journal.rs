@@ -3,7 +3,7 @@
 //! Batches that are not yet synced in their segments are written here, in groups. A group is durable once it is synced.
 //! Two files alternate: when one is full, the other is reused, after every log with batches in it has flushed its own files. The directory's
 //! flusher writes the groups and switches files. Truncating a log voids its entries. Both happen under an internal lock that is held for
-//! at most one group. `journal_replay` reads the files.
+//! at most one group. `journal_replay` reads the files, and `required_files` names them.
 //!
 //! A group consists of: magic, CRC32C of the rest, length of the rest, file generation, sequence number in the file, entry count, and the
 //! entries. All numbers are big-endian. Each use of a file is a new generation, and leftovers from an earlier
@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use super::journal_entries::Entries;
 use super::journal_preparation::{Urgency, fill};
 use super::journal_replay::{self, JournalContents};
+use super::required_files::{GroupId, Mark, RequiredFiles};
 use crate::partition::flush::JournalPart;
 use dohle_base::disk::block_buffer::BlockBuffer;
 use dohle_base::disk::block_writer::{BLOCK_BYTES, BlockWriter};
@@ -102,6 +103,8 @@ pub struct Journal {
     left: Mutex<HashMap<JournalKey, u64>>,
     /// Serializes `log_comes`, so that it does not invalidate the entries of a log that has already returned.
     coming: Mutex<()>,
+    /// Locked while the list is written.
+    required: Arc<Mutex<RequiredFiles>>,
 }
 
 #[derive(Debug)]
@@ -117,6 +120,8 @@ struct Writing {
     /// A write has been attempted. Even a failed one may have reached the disk.
     is_used: bool,
     groups: u32,
+    /// The last durable group of each file.
+    marks: [Option<Mark>; 2],
     /// A sync failed, so recovery might never find the groups after the failed one.
     failed: bool,
     /// The buffers of the threads that copy a large group.
@@ -142,6 +147,7 @@ impl Journal {
                 generation,
                 is_used: false,
                 groups: 0,
+                marks: [None; 2],
                 failed: false,
                 shares: Vec::new(),
                 buffer: budget().charge(Purpose::Storage, 0),
@@ -149,6 +155,16 @@ impl Journal {
             generation: AtomicU64::new(generation),
             left: Mutex::default(),
             coming: Mutex::default(),
+            required: Arc::new(Mutex::new(RequiredFiles::new(generation))),
+        }
+    }
+
+    /// A journal whose preparation extends this one's files.
+    #[cfg(test)]
+    pub(crate) fn with_capacity(&self, capacity: u64) -> Self {
+        Self {
+            required: Arc::clone(&self.required),
+            ..Self::new(Arc::clone(&self.storage), self.dir.clone(), capacity)
         }
     }
 
@@ -288,7 +304,8 @@ impl Journal {
             let before = io::Error::other("an earlier flush failed");
             return Err(JournalError::Sync(before));
         }
-        let end = writing.position() + group_bytes(0, entries.bytes());
+        let position = writing.position();
+        let end = position + group_bytes(0, entries.bytes());
         let grows = end > self.capacity && end + SPARE_BYTES as u64 > writing.written_bytes.0;
         let zeros = if grows && keeps_spare {
             2 * SPARE_BYTES
@@ -303,8 +320,28 @@ impl Journal {
             writing.failed = true;
             return Err(JournalError::Sync(error));
         }
+        let group = GroupId {
+            generation: writing.generation,
+            number: writing.groups,
+        };
+        if let Some(mark) = writing.marks.get_mut(writing.active) {
+            *mark = Some(Mark { group, position });
+        }
         writing.groups += 1;
         Ok(())
+    }
+
+    /// Notes how far the files are written, so that startup recognizes older copies of them. Waits for no sync.
+    pub fn store_marks(&self) {
+        let marks = self.writing.try_lock().map(|writing| writing.marks);
+        if let Some(marks) = marks
+            && let Some(mut required) = self.required.try_lock()
+            && required.marks != marks
+        {
+            required.marks = marks;
+            // The earlier marks stay valid.
+            let _ = required.overwrite(&*self.storage, &self.dir);
+        }
     }
 
     fn take_writer(&self, writing: &mut Writing) -> io::Result<BlockWriter> {
@@ -336,7 +373,7 @@ impl Journal {
     }
 
     /// Returns the task that prepares a file. The task makes the file's name and full length durable, because a sync is cheap only if it changes no
-    /// file system metadata. Run it once, off the latency-sensitive path.
+    /// file system metadata. It then lists the file as required. Run it once, off the latency-sensitive path.
     pub fn preparation(
         &self,
         index: usize,
@@ -357,6 +394,7 @@ impl Journal {
     ) -> impl FnOnce() -> io::Result<()> + Send + Sync + use<> {
         let (storage, dir) = (Arc::clone(&self.storage), self.dir.clone());
         let capacity = self.capacity.next_multiple_of(BLOCK_BYTES as u64);
+        let required = Arc::clone(&self.required);
         move || {
             let file = storage.open(&path(&dir, index), OpenMode::Create)?;
             let length = file.len()?;
@@ -379,7 +417,12 @@ impl Journal {
                 }
                 return Err(error);
             }
-            storage.sync_dir(&dir)
+            storage.sync_dir(&dir)?;
+            let mut required = required.lock();
+            if let Some(bytes) = required.bytes.get_mut(index) {
+                *bytes = capacity;
+            }
+            required.write(&*storage, &dir)
         }
     }
 }

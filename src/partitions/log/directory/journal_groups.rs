@@ -8,6 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::journal::{CRC_FROM, GROUP_HEADER_BYTES, LENGTH_FROM, MAGIC, RANDOM_GENERATIONS};
+use super::required_files::GroupId;
 use dohle_base::disk::block_writer::BLOCK_BYTES;
 use dohle_base::disk::log_dir_storage::is_unreadable;
 use dohle_base::disk::storage::{File, read_exact_at};
@@ -21,6 +22,15 @@ pub(super) struct Group {
     /// The position after the header.
     pub position: u64,
     pub bytes: Vec<u8>,
+}
+
+impl Group {
+    pub fn id(&self) -> GroupId {
+        GroupId {
+            generation: self.generation,
+            number: self.number,
+        }
+    }
 }
 
 pub(super) struct Groups {
@@ -58,6 +68,14 @@ impl Groups {
     /// The generation in the file's first header, which is not verified.
     pub fn generation(&self) -> Option<u64> {
         self.generations.first().copied()
+    }
+
+    /// The group that the bytes at `position` claim to start, which is not verified.
+    pub fn id_at(&self, position: u64) -> io::Result<Option<GroupId>> {
+        Ok(self.header_at(position)?.map(|header| GroupId {
+            generation: generation_of(&header),
+            number: u32_at(&header, 20),
+        }))
     }
 
     /// Supplies the other file's generation, in case this file's first header is damaged.

@@ -64,7 +64,7 @@ fn open_files(storage: &dyn Storage, dir: &Path) -> io::Result<Vec<(PathBuf, Gro
     Ok(opened)
 }
 
-/// Reads the durable entries of a directory's journal. A missing journal is treated as empty.
+/// Reads the durable entries of a directory's journal. A missing file has none: `LogManager::check_files` decides whether it may be missing.
 pub fn read(storage: &dyn Storage, dir: &Path) -> io::Result<JournalContents> {
     let mut opened = open_files(storage, dir)?;
     let others: Vec<_> = opened

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::claim::{self, Admitted, StartingNode};
+use super::replica_store::missing_files::{MissingFile, OnlyReplica};
 use super::replica_store::{FoundLog, Opening, ReplicaStore};
 use crate::partition::log_config::LogConfig;
 use crate::partition::partition_log::PartitionLog;
@@ -160,6 +161,7 @@ impl LogManager {
                 continue;
             }
             match act(dir) {
+                Err(error) if MissingFile::of(&error).is_some() => return Err(error),
                 Err(OpenError::Io { path, error }) if at > 0 && !is_process_limit(&error) => {
                     dir.fail(&format!("cannot use {}", path.display()), &error);
                 }
@@ -292,7 +294,21 @@ impl LogManager {
         recovery_threads: usize,
         progress: &RecoveryProgress,
     ) -> Result<Vec<FoundLog>, OpenError> {
+        self.load_requiring(&Vec::new, config_of, recovery_threads, progress)
+    }
+
+    /// Like `load`, but fails with a `MissingFile` if one of `only_replicas` has lost its directory.
+    pub fn load_requiring(
+        &self,
+        only_replicas: &dyn Fn() -> Vec<OnlyReplica>,
+        config_of: &dyn Fn(&str) -> LogConfig,
+        recovery_threads: usize,
+        progress: &RecoveryProgress,
+    ) -> Result<Vec<FoundLog>, OpenError> {
+        self.check_files()?;
         let opening = Opening {
+            only_replicas,
+            stores: &self.stores,
             config_of,
             threads: recovery_threads.max(1),
             progress,

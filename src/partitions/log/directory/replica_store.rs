@@ -5,6 +5,7 @@
 //! | segments, epochs, producers, topic id | the partition directory | partition name |
 //! | the most recent batches | the journal | topic id and partition |
 //! | recovery point, high watermark, log start, cleaner offset | the checkpoints | partition name and checkpoint number |
+//! | the journal files that must exist | `required.files` | |
 //! | a loss of records | the loss checkpoint | topic id and partition |
 //!
 //! A replica can be truncated, reset to another offset, deleted, recreated and moved. Each operation is one function here or in a submodule,
@@ -22,15 +23,17 @@ mod folders;
 pub(crate) mod inventory;
 mod loss_evidence;
 pub(crate) mod losses;
+pub(crate) mod missing_files;
 mod moves;
 mod relocated;
 mod start;
 pub(crate) mod stopped;
+pub(crate) mod stray_list;
 mod strays;
 pub(crate) mod summary;
 mod unassigned;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -87,6 +90,11 @@ pub struct ReplicaStore {
     lacks_high_watermarks: AtomicBool,
     /// Logs that had committed records and are missing.
     vanished: Mutex<HashMap<TopicPartition, checkpoints::Vanished>>,
+    /// The directory has passed `LogManager::check_files`.
+    is_checked: AtomicBool,
+    lost_journal: OnceLock<PathBuf>,
+    lost_partition: OnceLock<PathBuf>,
+    strays: Mutex<BTreeMap<PathBuf, stray_list::Stray>>,
 }
 
 impl ReplicaStore {
@@ -105,6 +113,10 @@ impl ReplicaStore {
             renaming: Mutex::default(),
             lacks_high_watermarks: AtomicBool::new(false),
             vanished: Mutex::default(),
+            is_checked: AtomicBool::new(false),
+            lost_journal: OnceLock::new(),
+            lost_partition: OnceLock::new(),
+            strays: Mutex::default(),
         }
     }
 
@@ -231,8 +243,8 @@ impl ReplicaStore {
         Ok(())
     }
 
-    /// Renames a log that belongs to no partition on this broker. No deletion was requested, so its records are kept until an operator deletes
-    /// them. An empty log is deleted.
+    /// Renames a log that belongs to no partition on this broker. No deletion was requested, so its records are kept until they prove redundant, or an operator
+    /// deletes them. An empty log is deleted.
     pub fn put_aside(
         &self,
         mut log: PartitionLog,
@@ -257,7 +269,7 @@ impl ReplicaStore {
     fn rename_aside(&self, path: &Path, name: &TopicPartition, reason: &str) -> io::Result<()> {
         let stray = self.path().join(retired_name(name, STRAY_SUFFIX));
         self.storage.rename(path, &stray)?;
-        dohle_base::error!(
+        dohle_base::warn!(
             log = %path.display(),
             to = %stray.display(),
             "renamed a stray log and kept its records: {reason}. To serve them again, see `dohle log adopt --help`"

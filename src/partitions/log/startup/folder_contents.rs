@@ -13,6 +13,7 @@ use super::recovery::OpenLog;
 use super::resume_point::RESUME_POINT;
 use crate::cleaner;
 use crate::directory::checkpoint;
+use crate::directory::replica_store::missing_files::MissingFile;
 use crate::integrity::manifest::{Manifest, Replacement, SegmentEntry, Summary};
 use crate::integrity::manifest_additions::ADDITIONS;
 use crate::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST, read_manifest};
@@ -20,6 +21,7 @@ use crate::integrity::scan::{Depth, check_block};
 use crate::integrity::verify::INDEXES;
 use crate::partition::epoch_file::NEW_EPOCHS;
 use crate::partition::partition_log::remove_files;
+use crate::partition::sync_stamp::SYNC_STAMP;
 use crate::producers::expiry_marker::{EXPIRY_MARKER, ExpiryMarker};
 use crate::producers::producer_recovery::{ProducerSnapshots, invalid};
 use crate::segment::log_segment::LogSegment;
@@ -60,6 +62,19 @@ fn starts_with_valid_batch(storage: &dyn Storage, segment: &LogSegment) -> bool 
         .is_some_and(|batch| verify_crc(&batch))
 }
 
+/// Fails if a segment is a dangling symbolic link, which would be taken for a truncated segment and replaced.
+fn check_links(storage: &dyn Storage, dir: &Path, entries: &[DirEntry]) -> io::Result<()> {
+    let is_empty_segment = |entry: &&DirEntry| entry.len == 0 && entry.name.ends_with(".log");
+    let mut empty = entries.iter().filter(is_empty_segment);
+    match empty.find(|entry| !storage.exists(&dir.join(&entry.name))) {
+        Some(link) => {
+            let message = format!("{}: {}", link.name, MissingFile::LinkTarget);
+            Err(io::Error::new(io::ErrorKind::NotFound, message))
+        }
+        None => Ok(()),
+    }
+}
+
 impl<'a> FolderContents<'a> {
     /// Also removes the leftovers of an interrupted deletion or swap.
     pub(crate) fn find(
@@ -69,6 +84,7 @@ impl<'a> FolderContents<'a> {
         is_dense: bool,
     ) -> io::Result<Self> {
         let entries = cleaner::swap::recover(storage, dir)?;
+        check_links(storage, dir, &entries)?;
         let (mut segments, mut leftovers, mut has_manifest_file) = (Vec::new(), Vec::new(), false);
         let (mut has_additions, mut expiry) = (false, ExpiryMarker::default());
         let snapshots = ProducerSnapshots::among(&entries, storage, dir);
@@ -94,7 +110,7 @@ impl<'a> FolderContents<'a> {
                 segments.push(LogSegment::new(Arc::clone(dir), Offset(base), size));
             }
         }
-        leftovers.retain(|path| !path.ends_with(RESUME_POINT));
+        leftovers.retain(|path| !path.ends_with(RESUME_POINT) && !path.ends_with(SYNC_STAMP));
         segments.cold_sort_by_key(LogSegment::base_offset);
         let manifest = match has_manifest_file {
             true => read_manifest(storage, dir, true)?,

@@ -19,6 +19,7 @@ use crate::integrity::manifest_additions::ADDITIONS;
 use crate::integrity::manifest_file::{MANIFEST, ManifestFile, NEXT_MANIFEST};
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::partition::partition_log::{LogParts, PartitionLog};
+use crate::partition::sync_stamp::SYNC_STAMP;
 use crate::producers::earlier_batches::EARLIER_BATCHES;
 use crate::producers::expiry_marker::{EXPIRY_MARKER, ExpiryMarker};
 use crate::producers::producer_recovery::ProducerSnapshots;
@@ -151,6 +152,7 @@ impl PartitionLog {
                     ADDITIONS,
                     RESUME_POINT,
                     EXPIRY_MARKER,
+                    SYNC_STAMP,
                 ]
                 .contains(&name)
         };

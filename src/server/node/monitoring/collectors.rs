@@ -164,6 +164,9 @@ fn log_dirs(node: &Node, samples: &mut Samples) {
         samples.push(table::LOG_DIR_LOGS, &[&path], logs as f64);
         let strays = place.dir.stray_count();
         samples.push(table::LOG_DIR_STRAYS, &[&path], strays as f64);
+        let store = node.partitions.logs().store_of(place.dir.path());
+        let stray_bytes = store.map_or(0, |store| store.stray_bytes());
+        samples.push(table::LOG_DIR_STRAY_BYTES, &[&path], stray_bytes as f64);
         let space = place.dir.space();
         let full = f64::from(u8::from(space.refused() > Refused::Nobody));
         samples.push(table::LOG_DIR_FULL, &[&path], full);

@@ -18,6 +18,7 @@ use dohle_explain::{
 use dohle_host::{long_work, monotonic_clock};
 use dohle_partition_driver::storage::disk_monitor;
 use dohle_partition_driver::storage::repairs::status::damaged_replicas;
+use dohle_partition_driver::storage::storage_report;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
@@ -37,6 +38,10 @@ pub fn register_handlers(hooks: &mut Hooks) {
     }));
     hooks.on_query(Report::<{ low_space::TAG }>(|node, _| {
         json(disk_monitor::low_space(&node.partitions))
+    }));
+    hooks.on_query(Report::<{ dohle_explain::storage::TAG }>(|node, sender| {
+        let is_visible = |topic: &str| sender.may(Operation::Describe, ResourceType::Topic, topic);
+        json(storage_report::report(&node.replicas, &is_visible))
     }));
     hooks.on_query(Report::<{ internal_topics::TAG }>(|node, _| {
         json(missing_replicas(&node.cluster))

@@ -16,7 +16,9 @@ use dohle_controller::MetadataDelta;
 use dohle_controller::command::DirectoryAssignment;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::DirectoryId;
-use dohle_log::{CheckpointKind, FoundLog, LogConfig, LogManager, PartitionLog, RecoveryProgress};
+use dohle_log::{
+    CheckpointKind, FoundLog, LogConfig, LogManager, MissingFile, PartitionLog, RecoveryProgress,
+};
 use dohle_partition_driver::partition::Partition;
 use dohle_partition_driver::partitions::{Partitions, TopicConfigs, detect_old_copies};
 use dohle_partition_driver::storage::directory_assignments::NotAssigned;
@@ -54,6 +56,22 @@ impl LogDirs<'_> {
             partitions.compare_disks(image);
         }
         Ok(partitions)
+    }
+
+    /// Does what the manual says if a start fails because a journal is permanently lost. Returns whether that was necessary.
+    pub(super) fn accept_lost_journals(&self) -> bool {
+        let mut has_accepted = false;
+        loop {
+            let logs = LogManager::open(Arc::new(self.disk.fork()), self.dirs.to_vec());
+            let error = logs.and_then(|logs| logs.check_files()).err();
+            let Some(MissingFile::Journal { accept, .. }) =
+                error.as_ref().and_then(MissingFile::of)
+            else {
+                return has_accepted;
+            };
+            write_atomically(self.disk, accept, b"").unwrap();
+            has_accepted = true;
+        }
     }
 
     pub(super) fn open(&self, me: NodeId, image: &MetadataImage) -> Check<LogManager> {

@@ -392,6 +392,10 @@ impl DamageWorld {
         cluster.nodes[at].owes = (TopicId::ZERO, 0);
         (self.damaged, self.is_sheltered) = (Some(at), harm.may_hide_loss);
         count("damaged files", 1);
+        if occasion != NodeCondition::Running {
+            let (disk, dirs) = (&cluster.nodes[at].disk, &cluster.nodes[at].paths());
+            super::broker::LogDirs { disk, dirs }.accept_lost_journals();
+        }
         if occasion == NodeCondition::Running && harm.is_of_identity {
             // These files are read only at startup.
             cluster.stop(at, CrashOutcome::Everything);

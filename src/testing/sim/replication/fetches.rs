@@ -358,6 +358,12 @@ impl SimNode {
                 self.shown = self.shown.min(offset.0);
                 taken
             }
+            Err(FollowError::Stale) if partition.needs_recopy() => {
+                let _ = partition.discard_old_copy(answer.leader_epoch, answer.log_start);
+                settle_cut();
+                self.shown = 0;
+                return;
+            }
             taken => taken,
         };
         if let Ok((position, _)) = taken {

@@ -249,6 +249,7 @@ pub(crate) async fn whole_cluster(client: &Client) -> Result<Answer, Failure> {
             .await,
     );
     let answer = Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned());
+    let answer = facts::with_storage(client, &brokers, answer).await;
     let legacy = facts::legacy_clients_on(client, &brokers).await;
     Ok(dohle_explain::legacy_clients::add(answer, legacy))
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{PIPELINE_TAG, Task};
 use crate::partition::Partition;
 use crate::partition::following::{FollowError, FromLeader};
+use crate::storage::checkpoints::Beginning;
 use dohle_base::disk::background;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
@@ -30,6 +31,7 @@ struct Work {
     diverging: Vec<(Arc<Partition>, LeaderEpoch, LeadersEpoch)>,
     out_of_range: Vec<Arc<Partition>>,
     begins_within: Vec<BeginsWithin>,
+    old_copies: Vec<Beginning>,
 }
 
 /// A log that restarts at `offset`, and its first data. Either the leader's log starts inside a batch, or an observer's copy is stale.
@@ -83,6 +85,9 @@ impl Task {
         }
         if !work.begins_within.is_empty() {
             self.begin_within(work.begins_within).await;
+        }
+        if !work.old_copies.is_empty() {
+            self.discard_old_copies(work.old_copies).await;
         }
         if !work.diverging.is_empty() {
             self.truncate(work.diverging).await;
@@ -210,6 +215,13 @@ impl Task {
                 leader_epoch: requested.leader_epoch,
                 data,
             }),
+            Err(FollowError::Stale) if partition.needs_recopy() => {
+                work.old_copies.push(Beginning {
+                    partition,
+                    leader_epoch: requested.leader_epoch,
+                    offset: sent.log_start,
+                })
+            }
             // The disk is too full for the records, or this task will receive the partition's new state shortly.
             Err(FollowError::Stale) => {
                 self.unstored_starts.check(&partition);

@@ -13,7 +13,7 @@ use crate::partition::Partition;
 use crate::partition::following::FollowError;
 use crate::remote_log::{EARLIER_BATCHES_TAG, PRODUCERS_TAG};
 use crate::storage::checkpoints::Beginning;
-use dohle_base::types::{LeaderEpoch, Offset};
+use dohle_base::types::{LeaderEpoch, Offset, TopicPartition};
 use dohle_host::task::spawn_blocking;
 use dohle_host::{monotonic_clock, wall_clock};
 use dohle_partition_logic::diverging::LeadersEpoch;
@@ -96,6 +96,34 @@ impl Task {
             cut
         });
         self.advance_or_back_off(cut.await.unwrap_or_default());
+    }
+
+    /// See `Partition::discard_old_copy`.
+    pub(super) async fn discard_old_copies(&mut self, copies: Vec<Beginning>) {
+        let partitions = Arc::clone(&self.parts.partitions);
+        let discarded = spawn_blocking(move || {
+            let (mut positions, mut logs) = (Vec::new(), Vec::new());
+            for copy in copies {
+                let partition = copy.partition;
+                let position = partition.discard_old_copy(copy.leader_epoch, copy.offset);
+                match &position {
+                    Ok(_) => {
+                        let name =
+                            TopicPartition::new(Arc::clone(&partition.topic), partition.index.0);
+                        partitions.upkeep.note_recopy(name);
+                    }
+                    Err(FollowError::Stale) => {}
+                    Err(error) => {
+                        dohle_base::warn!(%partition, %error, "failed to discard an old copy of the log; retrying");
+                    }
+                }
+                positions.push(((partition.topic_id, partition.index), position.ok()));
+                logs.push(partition);
+            }
+            partitions.settle_cuts(&logs);
+            positions
+        });
+        self.advance_or_back_off(discarded.await.unwrap_or_default());
     }
 
     fn advance_or_back_off(&mut self, cut: Vec<(FollowedPartition, Option<Position>)>) {

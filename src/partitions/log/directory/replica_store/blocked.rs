@@ -48,7 +48,7 @@ impl BlockedLogs {
 
 fn not_recovered(log: &StoredLog) -> io::Error {
     let message = format!(
-        "{} could not be opened at startup. Make the directory writable, and restart the broker",
+        "{} could not be opened at startup. Make the directory writable and its files available, and restart the broker",
         log.path.display()
     );
     io::Error::new(io::ErrorKind::ResourceBusy, message)
@@ -67,7 +67,7 @@ impl ReplicaStore {
         if !is_path_error(&error) || !self.sync_journaled(&log, journal).unwrap_or(false) {
             return Err(OpenError::at(&log.path)(error));
         }
-        dohle_base::error!(dir = %log.path.display(), %error, "cannot open a log; its replica is offline. Make the directory writable, and restart the broker");
+        dohle_base::error!(dir = %log.path.display(), %error, "cannot open a log; its replica is offline. Make the directory writable and its files available, and restart the broker");
         self.blocked.lock().unopened.push(log);
         Ok(())
     }

@@ -52,6 +52,13 @@ const TOPIC_ID: &str = "#id:";
 /// The prefix of the lines that hold the leader epoch of a log's last committed record, unless it is 0. Release 0.3 skips them like `TOPIC_ID` lines.
 const COMMITTED_EPOCH: &str = "#id:epoch:";
 
+/// A line of the recovery point checkpoint that earlier releases drop. See `missing_files`.
+const LISTS_JOURNAL: &str = "#id:required:files";
+
+fn lists_journal_key() -> TopicPartition {
+    TopicPartition::new(LISTS_JOURNAL, 0)
+}
+
 /// The part of a topic id that fits in an offset field.
 pub(super) fn fingerprint(topic: TopicId) -> Offset {
     let (high, low) = topic.0.as_u64_pair();
@@ -203,6 +210,13 @@ impl LoadedCheckpoints {
     pub(super) fn is_readable(&self, kind: CheckpointKind) -> bool {
         let offsets = self.0.get(&kind);
         offsets.is_some_and(|offsets| offsets.number.is_some() || !offsets.by_name.is_empty())
+    }
+
+    /// Whether the last recovery point checkpoint was written by a release that does not maintain `required.files`.
+    pub(super) fn is_of_earlier_release(&self) -> bool {
+        let kind = CheckpointKind::RecoveryPoint;
+        let has_line = |offsets: &Offsets| offsets.by_name.contains_key(&lists_journal_key());
+        self.is_readable(kind) && !self.0.get(&kind).is_some_and(has_line)
     }
 
     /// Whether this checkpoint exists but has no number.
@@ -394,10 +408,13 @@ impl ReplicaStore {
             return Ok(());
         }
         let (number, is_trusted) = (draft.number, draft.is_trusted);
-        let offsets = Offsets {
+        let mut offsets = Offsets {
             number: Some(number),
             by_name: BTreeMap::from_iter(draft.into_entries()),
         };
+        if kind == CheckpointKind::RecoveryPoint {
+            offsets.by_name.insert(lists_journal_key(), Offset::ZERO);
+        }
         let path = self.path().join(kind.file_name());
         written.files.remove(&kind);
         checkpoint::write_offsets(&*self.storage, &path, &offsets)?;

@@ -66,6 +66,15 @@ pub(super) fn named(name: &str) -> Named {
     }
 }
 
+/// The partition of a log, of a future replica or of a stray.
+pub(super) fn log_of(name: &str) -> Option<TopicPartition> {
+    match named(name) {
+        Named::Log(log) | Named::Copy(log) => Some(log),
+        Named::Stray => checkpoint::parse_directory_name(name.rsplit_once('.')?.0),
+        Named::Deleted | Named::KnownNonLog | Named::Other => None,
+    }
+}
+
 /// Whether a file system or container runtime creates this entry in the root of a volume. A log directory can safely coexist with it.
 pub(crate) fn is_system_entry(name: &str) -> bool {
     name == "lost+found" || name.starts_with('.')

@@ -20,6 +20,7 @@ impl ReplicaStore {
         journal: &JournalContents,
         clean: bool,
     ) -> io::Result<()> {
+        self.record_journal_loss()?;
         let key = |found: &FoundLog| (found.log.topic_id(), found.log.topic_partition().partition);
         let current = || logs.iter().filter(|found| !found.is_future);
         let of_found = current().filter_map(|found| {

@@ -4,7 +4,7 @@
 //! After a crash, they are recovered and the journal is replayed into them. The journal is
 //! then emptied, because the logs' own files have everything. Unrecognized entries are left untouched and logged once.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::blocked::StoredLog;
 use super::checkpoints::{CheckpointKind, CheckpointedOffsets, LoadedCheckpoints, LogIncarnation};
 use super::folders::{self, Named, STRAY_SUFFIX, holds_only_a_log};
-
+use super::missing_files::OnlyReplica;
 use super::{CheckpointDraft, ReplicaStore};
 use crate::directory::checkpoint::{self, PartitionMetadata};
 use crate::directory::journal;
@@ -31,7 +31,7 @@ use dohle_base::cold::ColdSort;
 use dohle_base::disk::log_dir_storage::{is_path_error, is_process_limit, is_shortage};
 use dohle_base::disk::storage::{FileSystem, write_atomically};
 use dohle_base::parallel;
-use dohle_base::types::{Offset, TimestampMs, TopicPartition};
+use dohle_base::types::{Offset, TimestampMs, TopicId, TopicPartition};
 
 /// The maximum number of ignored entries that are logged by name.
 const MAX_LOGGED_NAMES: usize = 10;
@@ -66,6 +66,22 @@ struct Waiting {
     open: OpenLog,
     remembered: CheckpointedOffsets,
     after_checkpoint: u64,
+    /// Checked only after a crash. Otherwise, the manifest lists every record, so that a missing segment counts as damage.
+    lacks_segments: bool,
+}
+
+/// The logs that may have records.
+fn present<'a>(
+    restored: &'a [FoundLog],
+    waiting: &'a [Waiting],
+) -> HashMap<&'a TopicPartition, TopicId> {
+    let restored = restored
+        .iter()
+        .map(|found| (found.log.topic_partition(), found.log.topic_id()));
+    let waiting = waiting.iter().filter(|log| !log.lacks_segments);
+    restored
+        .chain(waiting.map(|log| (&log.open.topic_partition, log.open.topic_id)))
+        .collect()
 }
 
 impl Waiting {
@@ -83,6 +99,10 @@ impl Waiting {
 pub struct Opening<'a> {
     /// Recovery depends on the topic's config, because a compacted log has gaps.
     pub(crate) config_of: &'a dyn Fn(&str) -> LogConfig,
+    /// Called only if a log is missing.
+    pub(crate) only_replicas: &'a dyn Fn() -> Vec<OnlyReplica>,
+    /// All of the node's directories.
+    pub(crate) stores: &'a [ReplicaStore],
     pub threads: usize,
     pub progress: &'a RecoveryProgress,
 }
@@ -93,7 +113,7 @@ impl ReplicaStore {
     /// 1. Remove the clean shutdown marker. The directory is now in use.
     /// 2. Recover the logs, replay the journal, and flush.
     /// 3. Record the logs that have lost records, because the next steps overwrite the evidence.
-    /// 4. Rewrite stale checkpoints. The recovery points must be written before a new journal can exist, because from then on a gap above a
+    /// 4. Delete the list of required files. Rewrite stale checkpoints. The recovery points must be written before a new journal can exist, because from then on a gap above a
     ///    recovery point means lost data.
     /// 5. Empty the journal.
     pub fn load(&self, opening: &Opening<'_>) -> Result<Vec<FoundLog>, OpenError> {
@@ -112,12 +132,16 @@ impl ReplicaStore {
         };
         self.remove_summary().map_err(at_dir())?;
         let waiting = self.find_logs(&found, clean, opening, &logs)?;
-        let journal = match clean {
+        let waiting = self.with_bytes_to_read(waiting, opening)?;
+        let mut journal = match clean {
             true => JournalContents::default(),
             false => journal_replay::read(storage, dir).map_err(at_dir())?,
         };
+        journal.has_gaps |= self.lost_journal.get().is_some();
+        self.check_only_replicas(&present(&logs, &waiting), (&found, &journal), opening)?;
         let empty_journal = || journal_replay::discard(storage, dir).map_err(at_dir());
         if clean {
+            self.release_journal().map_err(at_dir())?;
             empty_journal()?;
             storage.remove_file(&mark).map_err(OpenError::at(&mark))?;
             storage.sync_dir(dir).map_err(at_dir())?;
@@ -138,6 +162,7 @@ impl ReplicaStore {
         self.note_vanished(&found, &logs, clean);
         self.record_losses(&found, &logs, &journal, clean)
             .map_err(at_dir())?;
+        self.release_journal().map_err(at_dir())?;
         self.rewrite_stale_checkpoints(&found, &mut logs, clean)
             .map_err(at_dir())?;
         empty_journal()?;
@@ -160,7 +185,8 @@ impl ReplicaStore {
             }
         }
         for kind in CheckpointKind::ALL {
-            let is_due = kind == CheckpointKind::RecoveryPoint && !clean
+            let is_due = kind == CheckpointKind::RecoveryPoint
+                && (!clean || found.is_of_earlier_release())
                 || kind == CheckpointKind::HighWatermark && is_any_wrong;
             if !is_due && !found.is_unnumbered(kind) {
                 continue;
@@ -291,6 +317,7 @@ impl ReplicaStore {
                 },
                 remembered,
                 after_checkpoint: metadata.after_checkpoint,
+                lacks_segments: false,
             });
         }
         self.log_ignored(strays, &others);
@@ -373,7 +400,7 @@ impl ReplicaStore {
         let dir = self.path().display();
         if strays > 0 {
             self.dir.strays_added(strays);
-            dohle_base::warn!(%dir, strays, "found stray logs (*{STRAY_SUFFIX}); they are not used and are never deleted automatically. To serve their records again, see `dohle log adopt --help`");
+            dohle_base::warn!(%dir, strays, "found stray logs (*{STRAY_SUFFIX}); they are not used, and are deleted only if other replicas have their records. `dohle explain` reports the others. To serve their records again, see `dohle log adopt --help`");
         }
         if !others.is_empty() {
             let mut names = others.get(..MAX_LOGGED_NAMES).unwrap_or(others).join(", ");
@@ -393,14 +420,18 @@ impl ReplicaStore {
     ) -> Result<Vec<Waiting>, OpenError> {
         let sized = Mutex::new(Vec::new());
         let errors = Mutex::new(None);
-        parallel::for_each(
-            waiting,
-            opening.threads,
-            |waiting| match recovery::bytes_to_read(&*self.storage, &waiting.path, &waiting.open) {
+        let measure = |waiting: &mut Waiting| {
+            let bytes = recovery::bytes_to_read(&*self.storage, &waiting.path, &waiting.open)?;
+            waiting.lacks_segments =
+                bytes == 0 && !waiting.open.clean && !self.has_segments(&waiting.path)?;
+            io::Result::Ok(bytes)
+        };
+        parallel::for_each(waiting, opening.threads, |mut waiting| {
+            match measure(&mut waiting) {
                 Ok(bytes) => sized.lock().push((bytes, waiting)),
                 Err(error) => *errors.lock() = Some(OpenError::at(&waiting.path)(error)),
-            },
-        );
+            }
+        });
         if let Some(error) = errors.into_inner() {
             return Err(error);
         }
@@ -417,7 +448,6 @@ impl ReplicaStore {
         journal: &JournalContents,
         opening: &Opening<'_>,
     ) -> Result<Vec<FoundLog>, OpenError> {
-        let waiting = self.with_bytes_to_read(waiting, opening)?;
         let results = Mutex::new(Vec::new());
         parallel::for_each(waiting, opening.threads, |waiting| {
             let stored = waiting.stored();
@@ -500,6 +530,7 @@ impl ReplicaStore {
             },
             remembered,
             after_checkpoint: owner.after_checkpoint,
+            lacks_segments: false,
         };
         Ok(self
             .open(

@@ -73,6 +73,8 @@ impl Node {
             ReplicaStore::new(Arc::new(faults.clone()), Arc::new(dir))
         });
         let opening = Opening {
+            only_replicas: &Vec::new,
+            stores: &[],
             config_of: &|_| config.clone(),
             threads: 1,
             progress: &RecoveryProgress::default(),

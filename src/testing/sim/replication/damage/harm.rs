@@ -21,6 +21,8 @@ impl Snapshot {
         files.extend(disk.files_in(folder.parent().unwrap()));
         // The ensemble simulation tests damage to `meta.properties`.
         files.retain(|path, _| !path.ends_with("meta.properties"));
+        // `losses` tests the list of required files.
+        files.retain(|path, _| !path.ends_with("required.files"));
         Self(files)
     }
 }

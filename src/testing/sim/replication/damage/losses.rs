@@ -11,7 +11,7 @@ mod promise;
 mod remedies;
 mod runs;
 
-use self::files::{Copies, Loss};
+use self::files::{Copies, Loss, LossKind};
 use super::{DamageWorld, InjectedBug};
 use crate::chance::Chance;
 use crate::replication::cluster::{Cluster, LAG_MS};
@@ -39,6 +39,8 @@ struct LossWorld {
     checkpoint_rate: u64,
     /// Without additional fetches, the followers can barely keep up with the producers.
     has_fast_followers: bool,
+    /// Replaces the kind of every loss.
+    only_kind: Option<LossKind>,
     copies: Vec<Copies>,
     /// The losses of the current episode.
     losses: Vec<Loss>,
@@ -82,6 +84,7 @@ impl LossWorld {
             base,
             chance,
             deletion,
+            only_kind: None,
             losses: Vec::new(),
             is_sheltered: false,
             committed: vec![(0, Offset::ZERO)],

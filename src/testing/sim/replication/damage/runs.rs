@@ -43,10 +43,10 @@ fn a_lost_manifest_hides_no_damage() {
 #[test]
 fn the_faults_of_earlier_releases_are_found() {
     SIMULATION.detect(&[
-        (InjectedBug::LogStartFollowsFiles, 9, ANY_FAILURE),
-        (InjectedBug::UncheckedLogStart, 8, ANY_FAILURE),
+        (InjectedBug::LogStartFollowsFiles, 13, ANY_FAILURE),
+        (InjectedBug::UncheckedLogStart, 11, ANY_FAILURE),
         (InjectedBug::UnverifiedReads, 12, ANY_FAILURE),
-        (InjectedBug::FollowersObey, 86, ANY_FAILURE),
+        (InjectedBug::FollowersObey, 666, ANY_FAILURE),
         (InjectedBug::NoRepair, 1, ANY_FAILURE),
     ]);
 }

@@ -70,6 +70,8 @@ fn stopped(dir: &Path) -> (LogManager, PartitionLog) {
 fn is_trusted(logs: &LogManager) -> bool {
     let store = &logs.stores()[0];
     let opening = Opening {
+        only_replicas: &Vec::new,
+        stores: &[],
         config_of: &|_| config(),
         threads: 1,
         progress: &RecoveryProgress::default(),

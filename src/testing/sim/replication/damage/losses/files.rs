@@ -21,11 +21,15 @@ pub(super) enum LossKind {
     /// All log directories are replaced by a copy that was taken after an earlier clean shutdown.
     OldDisks,
     EmptyDisk,
+    /// The journal's files are deleted, and the operator accepts their loss if the node does not start.
+    Journal,
+    /// A mutation of `Journal`: nothing names the files.
+    UnlistedJournal,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Evidence {
-    /// The log ends below its checkpoint, or the disks do not match the node's last registration.
+    /// The log ends below its checkpoint, the disks do not match the node's last registration, or a required file is missing.
     Certain,
     /// The log is missing, and looks like one that was never written.
     EmptyLog,
@@ -124,10 +128,16 @@ impl LossWorld {
         else {
             return;
         };
+        let kind = self.only_kind.unwrap_or(kind);
         let (kind, disk) = self.disk_after(at, kind, &before.directory);
         let remaining = || self.recover_copy(at, &disk).map(|log| log.stored.end);
         let evidence = match kind {
             LossKind::OldDisks | LossKind::EmptyDisk => Evidence::Certain,
+            LossKind::Journal | LossKind::UnlistedJournal => {
+                let is_short = remaining().is_some_and(|end| end < before.stored.end);
+                count("journals with the only copy", is_short.into());
+                Evidence::Certain
+            }
             LossKind::Directory if before.checkpoint > Offset::ZERO => Evidence::Certain,
             LossKind::Directory | LossKind::DirectoryAndCheckpoint => Evidence::EmptyLog,
             LossKind::OldDirectory => match remaining() {
@@ -167,6 +177,18 @@ impl LossWorld {
         match (kind, &copies.disks) {
             (LossKind::EmptyDisk, _) => return (kind, disk),
             (LossKind::OldDisks, Some(copy)) => return (kind, copy.fork()),
+            (LossKind::Journal | LossKind::UnlistedJournal, _) => {
+                let is_lost = |path: &PathBuf| {
+                    is_named(path, ".journal")
+                        || kind == LossKind::UnlistedJournal && is_named(path, "required.files")
+                };
+                let files = disk.files_in(parent).into_keys();
+                files.filter(is_lost).for_each(|path| remove(&disk, &path));
+                let dirs = &self.cluster().nodes[at].paths();
+                let is_refused = LogDirs { disk: &disk, dirs }.accept_lost_journals();
+                count("refused starts", is_refused.into());
+                return (kind, disk);
+            }
             _ => disk.remove_dir_all(directory).unwrap(),
         }
         let kind = match (kind, &copies.directory) {
@@ -220,6 +242,7 @@ impl LossKind {
             Self::OldDirectory => "old directories",
             Self::OldDisks => "old disks",
             Self::EmptyDisk => "empty disks",
+            Self::Journal | Self::UnlistedJournal => "lost journals",
         }
     }
 }

@@ -1,11 +1,22 @@
 //! Test entry points. Odd seeds have `quorum.acks`.
 
 use super::LossWorld;
+use super::files::LossKind;
 use crate::runner::{Simulation, soak_and_replay};
 
 static SIMULATION: Simulation =
     Simulation::new(&|seed, ()| LossWorld::new(seed, seed % 2 == 1).run());
 soak_and_replay!(SIMULATION);
+
+/// The mutation is whether the list of required files is lost too.
+static JOURNALS: Simulation<bool> = Simulation::new(&|seed, is_unlisted| {
+    let mut world = LossWorld::new(seed, false);
+    world.only_kind = Some(match is_unlisted {
+        true => LossKind::UnlistedJournal,
+        false => LossKind::Journal,
+    });
+    world.run()
+});
 
 const SEEDS: u64 = 28;
 
@@ -46,6 +57,17 @@ fn rare_losses_in_a_quorum_set_cost_no_record() {
 #[test]
 fn a_checkpoint_does_not_commit_the_records_of_another_history() {
     SIMULATION.check([1_886_074_757_448_117, 1_886_074_757_448_421]);
+}
+
+#[test]
+fn a_lost_journal_costs_no_record() {
+    let minimums = [("refused starts", 10), ("journals with the only copy", 3)];
+    JOURNALS.cover(1..=SEEDS, &minimums);
+}
+
+#[test]
+fn an_unlisted_journal_is_detected() {
+    JOURNALS.detect(&[(true, 16, "UnlistedJournal")]);
 }
 
 #[test]

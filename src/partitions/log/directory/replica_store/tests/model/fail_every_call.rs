@@ -221,8 +221,8 @@ fn journal_release_and_switch(node: &mut Node, disk: &Disk) -> Option<()> {
 }
 
 fn journal_preparation(node: &mut Node, disk: &Disk) -> Option<()> {
-    let dir = PathBuf::from(DIRS[0]);
-    let larger = crate::Journal::new(Arc::clone(node.logs.storage()), dir, 3 * JOURNAL_BYTES);
+    let journal = node.store_of(0).begin_journal(JOURNAL_BYTES);
+    let larger = journal.with_capacity(3 * JOURNAL_BYTES);
     disk.arm();
     disk.retry(&node.logs, || larger.preparation(0, true)())
 }

@@ -1,0 +1,120 @@
+//! Stray logs, and the losses of files that a broker has handled since its start. Each broker lists its own as JSON in a tagged field of DescribeCluster.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Answer, Finding, bytes, listed};
+
+/// The tagged field: empty in a request, a `Report` in the response.
+pub const TAG: i32 = 9510;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    pub strays: Vec<StrayGroup>,
+    /// The log directories that had `accept-lost-records`, and needed it.
+    pub accepted_losses: Vec<String>,
+    /// Some of the compacted partitions that the broker has copied again.
+    pub old_copies: Vec<String>,
+}
+
+/// Why a stray still exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StrayReason {
+    MayHaveLostRecords,
+    UnknownPartition,
+    AwaitsReplicas,
+}
+
+/// The strays of one log directory that are kept for one reason.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StrayGroup {
+    pub dir: String,
+    pub reason: StrayReason,
+    pub count: usize,
+    pub bytes: u64,
+    /// The names of a few of their directories.
+    pub examples: Vec<String>,
+}
+
+/// Appends a broker's findings. Only those that need an action withdraw the all-clear.
+pub fn add(answer: &mut Answer, broker: i32, report: &Report) {
+    for group in &report.strays {
+        answer.findings.push(explain_strays(broker, group));
+        if group.reason != StrayReason::AwaitsReplicas {
+            answer.well = None;
+        }
+    }
+    for dir in &report.accepted_losses {
+        answer.findings.push(Finding {
+            cause: format!("broker {broker} has started without a lost journal file or partition directory in {dir}"),
+            evidence: vec!["an operator accepted the loss with the file accept-lost-records".to_owned()],
+            next: "replicated partitions recover by themselves. Check the partitions that have one replica for missing records; the broker's log names the file".to_owned(),
+        });
+    }
+    if !report.old_copies.is_empty() {
+        answer.findings.push(Finding {
+            cause: format!("broker {broker} has started with old copies of compacted partitions, which may have missed tombstones"),
+            evidence: vec![format!("it has discarded the logs of {}, to copy them again", listed(&report.old_copies))],
+            next: "nothing, if the broker was down for long. Otherwise, check whether its files were restored from a backup or a snapshot".to_owned(),
+        });
+    }
+}
+
+fn explain_strays(broker: i32, group: &StrayGroup) -> Finding {
+    let (why, next) = match group.reason {
+        StrayReason::MayHaveLostRecords => (
+            "they may have records that their partitions lack, because those were never committed, or were lost in an unclean election",
+            "recover any records that you need, for example with `dohle log adopt` on a separate node, and delete the directories",
+        ),
+        StrayReason::UnknownPartition => (
+            "the cluster's metadata lacks their topics, which were deleted while the broker was down, or are missing from restored metadata",
+            "delete the directories if the topics were deleted on purpose; otherwise, see `dohle log adopt --help`",
+        ),
+        StrayReason::AwaitsReplicas => (
+            "their partitions are not confirmed to be fully replicated yet, or a retention hold is active",
+            "wait: the broker deletes them once the in-sync replicas have their records",
+        ),
+    };
+    let mut evidence = vec![format!("stray logs: {}; {why}", group.count)];
+    evidence.extend(group.examples.iter().cloned());
+    Finding {
+        cause: format!(
+            "broker {broker} keeps {} of stray logs in {}",
+            bytes(group.bytes),
+            group.dir
+        ),
+        evidence,
+        next: next.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_strays_that_need_an_operator_are_a_problem() {
+        for (reason, is_well) in [
+            (StrayReason::AwaitsReplicas, true),
+            (StrayReason::UnknownPartition, false),
+            (StrayReason::MayHaveLostRecords, false),
+        ] {
+            let mut report = Report::default();
+            report.strays.push(StrayGroup {
+                dir: "/data".to_owned(),
+                reason,
+                count: 2,
+                bytes: 3 << 20,
+                examples: Vec::new(),
+            });
+            let mut answer = Answer::of(Vec::new(), "well".to_owned());
+            add(&mut answer, 4, &report);
+            assert_eq!(
+                answer.findings[0].cause,
+                "broker 4 keeps 3.0 MiB of stray logs in /data"
+            );
+            assert_eq!(answer.well.is_some(), is_well);
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Collects the facts of `dohle_explain::storage`. Uses no disk.
+
+use std::collections::BTreeMap;
+
+use super::strays::review_stray;
+use crate::Replicas;
+use dohle_explain::storage::{Report, StrayGroup, StrayReason};
+use dohle_log::Stray;
+use dohle_partition_logic::stray_check::Review;
+
+const MAX_EXAMPLES: usize = 5;
+
+/// Names only the topics for which `is_visible` returns true.
+pub fn report(replicas: &Replicas, is_visible: &dyn Fn(&str) -> bool) -> Report {
+    let (image, mut report) = (replicas.cluster.metadata(), Report::default());
+    let reason_of = |stray: &Stray| match review_stray(&image, stray) {
+        None => StrayReason::MayHaveLostRecords,
+        Some(Review::UnknownPartition) => StrayReason::UnknownPartition,
+        Some(Review::Wait | Review::Compare(..)) => StrayReason::AwaitsReplicas,
+    };
+    for store in replicas.partitions.logs().stores() {
+        let dir = store.dir().path().display().to_string();
+        let mut groups = BTreeMap::new();
+        for stray in store.strays() {
+            let reason = reason_of(&stray);
+            let group = groups.entry(reason).or_insert_with(|| StrayGroup {
+                dir: dir.clone(),
+                reason,
+                count: 0,
+                bytes: 0,
+                examples: Vec::new(),
+            });
+            (group.count, group.bytes) = (group.count + 1, group.bytes + stray.bytes);
+            if group.examples.len() < MAX_EXAMPLES && is_visible(&stray.name.topic) {
+                let name = stray.path.file_name().unwrap_or_default();
+                group.examples.push(name.to_string_lossy().into_owned());
+            }
+        }
+        report.strays.extend(groups.into_values());
+        if store.accepted_loss().is_some() {
+            report.accepted_losses.push(dir);
+        }
+    }
+    let recopied = replicas.partitions.upkeep.recopied.lock().clone();
+    let visible = recopied.iter().filter(|name| is_visible(&name.topic));
+    report.old_copies = visible.map(ToString::to_string).collect();
+    report
+}

@@ -1,0 +1,252 @@
+//! Stops a start while files with acknowledged records are missing, before anything has changed: the operator may still have them.
+//!
+//! The journal is checked against `required.files` after a crash. An earlier release empties the journal and leaves that list behind, but first rewrites
+//! the recovery point checkpoint without this release's extra line. The list counts only while the line is there.
+//!
+//! A partition directory is required if no other broker has a replica. Otherwise, replication restores it (see `loss_evidence`).
+//!
+//! If the files are gone for good, the operator creates `accept-lost-records`, which the next start deletes. Without its journal, every log may have lost records.
+
+use std::collections::{HashMap, HashSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+
+use super::checkpoints::{LoadedCheckpoints, fingerprint};
+use super::folders::{Named, log_of, named};
+use super::losses::Loss;
+use super::{Opening, ReplicaStore};
+use crate::directory::checkpoint::CLEAN_SHUTDOWN;
+use crate::directory::journal;
+use crate::directory::journal_check::{self, JournalFault};
+use crate::directory::journal_replay::JournalContents;
+use crate::directory::log_manager::{LogManager, OpenError, ZAB_DIR};
+use crate::directory::required_files::{REQUIRED_FILES, RequiredFiles};
+use crate::partition::partition_log::remove_files;
+use dohle_base::disk::is_process_limit;
+use dohle_base::types::{Offset, TopicId, TopicPartition};
+
+pub const ACCEPT_LOSS: &str = "accept-lost-records";
+
+/// The cause of an `OpenError::Io`, whose path names the file.
+#[derive(Debug, thiserror::Error)]
+pub enum MissingFile {
+    #[error(
+        "the journal file {fault}. The broker did not shut down cleanly, so this file may have the only copy of acknowledged records. Mount its \
+         volume or put the file back, and start the node again. If the file is permanently lost, create the empty file {} and start the node: \
+         replicated partitions then recover from other brokers, and the others lose their newest records", .accept.display()
+    )]
+    Journal {
+        fault: JournalFault,
+        accept: PathBuf,
+    },
+    #[error(
+        "the target of this symbolic link is missing. Mount its volume, and start the node again. If the target is permanently lost, delete the link"
+    )]
+    LinkTarget,
+    #[error(
+        "the partition directory is missing or has no segments, but it had acknowledged records, and the partition has no other replica. Mount its volume or put \
+         the files back, and start the node again. To restart the partition with an empty log, create the empty file {} and start the node",
+        .accept.display()
+    )]
+    OnlyReplica { accept: PathBuf },
+}
+
+/// A partition whose only replica is on this broker.
+#[derive(Debug, Clone)]
+pub struct OnlyReplica {
+    pub name: TopicPartition,
+    pub topic_id: TopicId,
+    /// The id of its log directory, if the metadata has it.
+    pub directory: Option<TopicId>,
+    /// Its records are flushed before they are committed. Otherwise, a power failure can remove a directory that was never flushed.
+    pub has_durable_acks: bool,
+}
+
+impl MissingFile {
+    pub fn of(error: &OpenError) -> Option<&Self> {
+        match error {
+            OpenError::Io { error, .. } => error.get_ref()?.downcast_ref(),
+            _ => None,
+        }
+    }
+
+    fn at(self, path: &Path) -> OpenError {
+        OpenError::at(path)(io::Error::other(self))
+    }
+}
+
+impl LogManager {
+    /// Fails with a `MissingFile` in any online directory, and changes no file. `load` calls this too; call it earlier if other code reads the journal first.
+    pub fn check_files(&self) -> Result<(), OpenError> {
+        for (at, store) in self.stores().iter().enumerate() {
+            if !store.dir.is_online() || store.is_checked.load(Ordering::Relaxed) {
+                continue;
+            }
+            match self.find_missing(store) {
+                Ok(None) => store.is_checked.store(true, Ordering::Relaxed),
+                Ok(Some((path, missing))) => return Err(missing.at(&path)),
+                Err(error) if at > 0 && !is_process_limit(&error) => {
+                    let what = format!("cannot use {}", store.path().display());
+                    store.dir.fail(&what, &error);
+                }
+                Err(error) => return Err(OpenError::at(store.path())(error)),
+            }
+        }
+        Ok(())
+    }
+
+    fn find_missing(&self, store: &ReplicaStore) -> io::Result<Option<(PathBuf, MissingFile)>> {
+        let links = store.storage.dangling_links(store.path())?;
+        for name in &links {
+            if self.had_records(name)? {
+                return Ok(Some((store.path().join(name), MissingFile::LinkTarget)));
+            }
+        }
+        let Some((path, fault)) = store.journal_fault(&links)? else {
+            return Ok(None);
+        };
+        let accept = store.path().join(ACCEPT_LOSS);
+        if store.storage.exists(&accept) {
+            store.lost_journal.get_or_init(|| path);
+            return Ok(None);
+        }
+        Ok(Some((path, MissingFile::Journal { fault, accept })))
+    }
+
+    /// An unrelated link can have the name of a log, so a checkpoint must list it.
+    fn had_records(&self, entry: &str) -> io::Result<bool> {
+        let Named::Log(name) = named(entry) else {
+            return Ok(entry == ZAB_DIR);
+        };
+        for store in self.stores().iter().filter(|store| store.dir.is_online()) {
+            if store.read_checkpoints()?.has_high_watermark(&name) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl ReplicaStore {
+    fn journal_fault(&self, links: &[String]) -> io::Result<Option<(PathBuf, JournalFault)>> {
+        let (storage, dir) = (&*self.storage, self.path());
+        if storage.exists(&dir.join(CLEAN_SHUTDOWN)) {
+            return Ok(None);
+        }
+        let listed = match RequiredFiles::read(storage, dir)? {
+            Some(list) => journal_check::check(storage, dir, &list)?,
+            None => None,
+        };
+        let mut files = (0..2).map(|index| journal::path(dir, index));
+        let linked = files.find(|file| links.iter().any(|link| file.ends_with(link)));
+        if listed.is_none() && linked.is_none() {
+            return Ok(None);
+        }
+        Ok(match self.read_checkpoints()?.is_of_earlier_release() {
+            // Only a link shows that such a release has had a file.
+            true => linked.map(|file| (file, JournalFault::Missing)),
+            false => listed,
+        })
+    }
+
+    /// Fails if a checkpoint or the journal has records of an only replica that no log directory has. `present` are this directory's logs.
+    pub(super) fn check_only_replicas(
+        &self,
+        present: &HashMap<&TopicPartition, TopicId>,
+        (checkpoints, journal): (&LoadedCheckpoints, &JournalContents),
+        opening: &Opening<'_>,
+    ) -> Result<(), OpenError> {
+        let mut journaled: HashSet<_> = journal.keys().collect();
+        for (name, topic_id) in present {
+            journaled.remove(&(*topic_id, name.partition));
+        }
+        let committed = checkpoints.committed().map(|(name, _)| name);
+        let committed: HashSet<_> = committed
+            .filter(|name| !present.contains_key(name))
+            .collect();
+        if committed.is_empty() && journaled.is_empty() {
+            return Ok(());
+        }
+        let mut missing = (opening.only_replicas)();
+        missing.retain(|replica| {
+            let is_same_topic =
+                checkpoints.fingerprint(&replica.name.topic) == Some(fingerprint(replica.topic_id));
+            let was_flushed = replica.has_durable_acks
+                || checkpoints.of(&replica.name, 0).recovery_point > Offset::ZERO;
+            let had_records = committed.contains(&replica.name) && is_same_topic && was_flushed
+                || journaled.contains(&(replica.topic_id, replica.name.partition));
+            had_records && (replica.directory).is_none_or(|id| Some(id) == self.dir.id())
+        });
+        for store in opening.stores {
+            store
+                .retain_absent(&mut missing)
+                .map_err(OpenError::at(store.path()))?;
+        }
+        let Some(first) = missing.first() else {
+            return Ok(());
+        };
+        let path = self.path().join(first.name.to_string());
+        let accept = self.path().join(ACCEPT_LOSS);
+        if !self.storage.exists(&accept) {
+            return Err(MissingFile::OnlyReplica { accept }.at(&path));
+        }
+        dohle_base::error!(dir = %path.display(), count = missing.len(), "starting without lost partition directories; their partitions restart with empty logs");
+        self.lost_partition.get_or_init(|| path);
+        Ok(())
+    }
+
+    /// Keeps the replicas of which this directory has no trace, not even a stray or an unfinished copy. An offline directory may have any of them.
+    fn retain_absent(&self, replicas: &mut Vec<OnlyReplica>) -> io::Result<()> {
+        if replicas.is_empty() || !self.dir.is_online() {
+            replicas.clear();
+            return Ok(());
+        }
+        let mut absent: HashSet<_> = replicas.iter().map(|log| log.name.clone()).collect();
+        for entry in self.storage.list(self.path())? {
+            if let Some(name) = log_of(&entry.name).filter(|name| absent.contains(name))
+                && entry.is_dir
+                && self.has_segments(&self.path().join(&entry.name))?
+            {
+                absent.remove(&name);
+            }
+        }
+        replicas.retain(|replica| absent.contains(&replica.name));
+        Ok(())
+    }
+
+    /// Includes a segment that is being swapped in.
+    pub(super) fn has_segments(&self, folder: &Path) -> io::Result<bool> {
+        let files = self.storage.list(folder)?;
+        Ok(files.iter().any(|file| file.name.contains(".log")))
+    }
+
+    /// A file without which this process has started, with the operator's consent.
+    pub fn accepted_loss(&self) -> Option<&Path> {
+        let file = self.lost_journal.get().or(self.lost_partition.get());
+        file.map(PathBuf::as_path)
+    }
+
+    pub(super) fn record_journal_loss(&self) -> io::Result<()> {
+        let Some(file) = self.lost_journal.get() else {
+            return Ok(());
+        };
+        dohle_base::error!(file = %file.display(), "starting without a lost journal file; replicas recover their newest records from other brokers, if any has them");
+        self.losses.record_at_startup([(None, Loss::Possible)])
+    }
+
+    /// Call this when the logs' own files have all records, and before the journal is emptied. The consent to a loss covers one start.
+    pub(crate) fn release_journal(&self) -> io::Result<()> {
+        for name in [REQUIRED_FILES, ACCEPT_LOSS] {
+            let path = self.path().join(name);
+            if self.storage.exists(&path) {
+                remove_files(&*self.storage, &[path])?;
+                self.storage.sync_dir(self.path())?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,145 @@
+//! Brokers that return with missing, unneeded or outdated files.
+
+use std::fs;
+use std::path::Path;
+
+use dohle::Embedded;
+use dohle_base::types::{NodeId, Offset, PartitionId};
+use dohle_controller::command::{AlterReassignments, Command, Reassignment};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::BatchBuilder;
+use dohle_testkit::{messages, wait};
+
+/// Writes to partition 0 of the topic `t`.
+fn put(cluster: &Embedded, key: &str, value: Option<&str>) {
+    let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
+    let now = dohle_host::wall_clock();
+    batch.append(now, Some(key.as_bytes()), value.map(str::as_bytes), &[]);
+    let request = messages::produce("t", &[0], &batch.build().into());
+    let written = wait::soon("the record is written", || {
+        let leader = cluster.broker(cluster.control().leader("t", 0)?).unwrap();
+        let response = crate::connect(leader.listeners[0].address).call(9, &request)?;
+        Ok(response.responses[0].partition_responses[0].error_code == 0)
+    });
+    written.unwrap();
+}
+
+fn dir_of(cluster: &Embedded, broker: i32) -> &Path {
+    cluster.log_dir(broker).unwrap()
+}
+
+#[test]
+fn a_crashed_broker_waits_for_its_journal() {
+    let options = ["log.durable.acks=true", "log.durable.journal.bytes=65536"];
+    let mut cluster = crate::builder(&options, &[]).start().unwrap();
+    cluster.control().create_topic("t", 1, &[]).unwrap();
+    let (dir, mut written) = (dir_of(&cluster, 1).to_owned(), 0);
+    let is_used = wait::soon("the journal is used", || {
+        put(&cluster, "a", Some("1"));
+        written += 1;
+        Ok(dir.join("required.files").exists())
+    });
+    is_used.unwrap();
+    cluster.kill(1).unwrap();
+    let (journal, away) = (dir.join("durable-0.journal"), dir.join("away"));
+    fs::rename(&journal, &away).unwrap();
+    let error = cluster.restart(1).unwrap_err().to_string();
+    assert!(error.contains("the journal file is missing"), "{error}");
+    fs::rename(&away, &journal).unwrap();
+    cluster.restart(1).unwrap();
+    assert_eq!(
+        cluster.control().records("t", written).unwrap().len(),
+        written
+    );
+}
+
+fn three_brokers() -> Embedded {
+    let options = [
+        "default.replication.factor=3",
+        "auto.rebalance.enable=false",
+    ];
+    crate::builder(&options, &[]).brokers(3).start().unwrap()
+}
+
+fn strays(cluster: &Embedded, broker: i32) -> Vec<String> {
+    let entries = fs::read_dir(dir_of(cluster, broker)).unwrap();
+    let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    names.filter(|name| name.ends_with("-stray")).collect()
+}
+
+fn explain(cluster: &Embedded) -> String {
+    let mut command = std::process::Command::new(crate::process::BINARY);
+    dohle_testkit::process::printed(command.args(["explain", "-b", &cluster.bootstrap_servers()]))
+}
+
+#[test]
+fn a_returned_broker_deletes_redundant_strays_and_reports_the_others() {
+    let mut cluster = three_brokers();
+    cluster.control().create_topic("t", 1, &[]).unwrap();
+    put(&cluster, "a", Some("1"));
+    cluster.stop(3).unwrap();
+    let reassignment = Command::AlterReassignments(AlterReassignments {
+        partitions: vec![Reassignment {
+            topic: "t".to_owned(),
+            partition: PartitionId(0),
+            replicas: Some(vec![NodeId(1), NodeId(2)]),
+        }],
+        allow_replication_factor_change: true,
+        throttled: None,
+    });
+    let submitted = cluster.broker(1).unwrap().node.submit(reassignment);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    runtime.block_on(submitted).unwrap();
+    // Records that were saved from a truncation have no topic id.
+    let (saved, segment) = (format!("t-0.{:032}-stray", 1), format!("{:020}.log", 0));
+    let dir = dir_of(&cluster, 3);
+    fs::create_dir(dir.join(&saved)).unwrap();
+    fs::copy(
+        dir.join("t-0").join(&segment),
+        dir.join(&saved).join(&segment),
+    )
+    .unwrap();
+    cluster.restart(3).unwrap();
+    assert!(!dir_of(&cluster, 3).join("t-0").exists());
+    let is_deleted = || Ok(strays(&cluster, 3) == [saved.as_str()]);
+    wait::soon("the redundant stray is deleted", is_deleted).unwrap();
+    let explained = explain(&cluster);
+    assert!(explained.contains(&saved), "{explained}");
+}
+
+#[test]
+fn an_old_copy_revives_no_deleted_key() {
+    let mut cluster = three_brokers();
+    let configs = [("cleanup.policy", "compact"), ("delete.retention.ms", "0")];
+    cluster.control().create_topic("t", 1, &configs).unwrap();
+    put(&cluster, "a", Some("1"));
+    put(&cluster, "b", Some("1"));
+    cluster.stop(3).unwrap();
+    let folder = dir_of(&cluster, 3).join("t-0");
+    let files = fs::read_dir(&folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let old: Vec<_> = files.map(|path| (fs::read(&path).unwrap(), path)).collect();
+    cluster.restart(3).unwrap();
+    cluster.control().wait_until_in_sync().unwrap();
+    put(&cluster, "a", None);
+    put(&cluster, "c", Some("1"));
+    (0..2).for_each(|_| cluster.control().compact("t").unwrap());
+    cluster.stop(3).unwrap();
+    fs::remove_dir_all(&folder).unwrap();
+    fs::create_dir(&folder).unwrap();
+    for (bytes, path) in old {
+        fs::write(path, bytes).unwrap();
+    }
+    cluster.restart(3).unwrap();
+    cluster.control().move_leader("t", 0, Some(3)).unwrap();
+    let records = cluster.control().records("t", 2).unwrap().into_iter();
+    let keys: Vec<_> = records.filter_map(|record| record.key).collect();
+    assert_eq!(keys, [b"b", b"c"]);
+    let explained = explain(&cluster);
+    assert!(explained.contains("old copies"), "{explained}");
+    wait::soon("the old copy is deleted", || {
+        Ok(strays(&cluster, 3).is_empty())
+    })
+    .unwrap();
+}
