@@ -5,7 +5,7 @@
 #
 # A revision is built from git, once: its binary is kept in target/previous-release. DOHLE_BIN names the newer binary, as in all tests.
 set -euo pipefail
-readonly PREVIOUS_RELEASE=efe2694d
+readonly PREVIOUS_RELEASE=4dd2aaf1
 older=${1:-$PREVIOUS_RELEASE}
 [ ! -f "$older" ] || older=$(realpath "$older")
 cd "$(dirname "$0")/.."

@@ -540,12 +540,7 @@ impl Work<'_> {
                     Ok(schema) => self.converter.add_schema(id, schema),
                     Err(error) => return Ok(self.fail(error)),
                 },
-                Some(Pause::KeySchema(id)) => match self
-                    .source
-                    .schema(id)
-                    .await
-                    .and_then(crate::rows::SchemaLookup::for_key)
-                {
+                Some(Pause::KeySchema(id)) => match self.source.schema(id).await {
                     Ok(schema) => self.keys.decoder.add_schema(id, schema),
                     Err(error) => return Ok(self.fail(error)),
                 },
