@@ -2,6 +2,7 @@
 //!
 //! `plan` turns a seed into features and steps. `workloads` write and read while `steps` performs procedures and injects faults.
 //! `checks` compares the cluster with the `model`. `campaign` repeats runs, and shrinks the ones that fail.
+//! `slips` uses the same cluster, workloads and model for an operator who makes one mistake.
 
 pub mod campaign;
 mod checks;
@@ -13,6 +14,7 @@ mod model;
 mod network;
 mod node;
 pub mod plan;
+pub mod slips;
 mod steps;
 mod store;
 mod topics;

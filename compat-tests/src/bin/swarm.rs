@@ -8,8 +8,9 @@ use anyhow::{Context as _, Result, anyhow};
 use compat_tests::soak;
 use compat_tests::swarm::campaign::{Options, run_all};
 use compat_tests::swarm::plan::{Choice, Feature};
+use compat_tests::swarm::slips;
 
-const USAGE: &str = "usage: swarm [--seed N] [--minutes N] [--jobs N] [--with NAME,…] [--without NAME,…] [--only NAME,…] [--steps N,…] [--shrink-minutes N]";
+const USAGE: &str = "usage: swarm [--seed N] [--minutes N] [--jobs N] [--with NAME,…] [--without NAME,…] [--only NAME,…] [--steps N,…] [--shrink-minutes N] [--slips all|random|list|NAME,…]";
 
 fn minutes(text: &str) -> Result<Duration> {
     Duration::try_from_secs_f64(60.0 * text.parse::<f64>()?).context(USAGE)
@@ -22,6 +23,7 @@ fn options() -> Result<Options> {
         jobs: 1,
         choice: Choice::default(),
         steps: None,
+        slips: None,
         shrink: Duration::from_secs(600),
         previous_release: std::env::var_os("DOHLE_OLDER_BIN")
             .map(std::fs::canonicalize)
@@ -44,6 +46,7 @@ fn options() -> Result<Options> {
                         .collect::<Result<_, _>>()?,
                 )
             }
+            "--slips" => options.slips = Some(value()?),
             "--shrink-minutes" => options.shrink = minutes(&value()?)?,
             _ => return Ok(false),
         }
@@ -52,7 +55,7 @@ fn options() -> Result<Options> {
     if options.previous_release.is_none() {
         options.choice.exclude(Feature::PreviousRelease.name())?;
     }
-    for feature in Feature::ALL {
+    for feature in Feature::ALL.iter().filter(|_| options.slips.is_none()) {
         if let Some(reason) = feature.missing() {
             eprintln!("running without {}: {reason}", feature.name());
             options.choice.exclude(feature.name())?;
@@ -78,10 +81,25 @@ fn enter_mount_namespace() -> Result<()> {
 
 fn main() -> Result<ExitCode> {
     enter_mount_namespace()?;
-    let summary = run_all(&options()?);
-    let found = match summary.failures.len() {
+    let options = options()?;
+    let found = |failed, runs| match failed {
         0 => Ok(()),
-        failed => Err(anyhow!("{failed} of {} runs failed", summary.runs)),
+        failed => Err(anyhow!("{failed} of {runs} runs failed")),
     };
-    soak::outcome(&summary, found)
+    match options.slips.as_deref() {
+        Some("list") => {
+            for scenario in slips::Scenario::all() {
+                println!("{scenario}\t{}", scenario.source());
+            }
+            Ok(ExitCode::SUCCESS)
+        }
+        Some(names) => {
+            let summary = slips::run_all(names, &options)?;
+            soak::outcome(&summary, found(summary.failures.len(), summary.runs))
+        }
+        None => {
+            let summary = run_all(&options);
+            soak::outcome(&summary, found(summary.failures.len(), summary.runs))
+        }
+    }
 }

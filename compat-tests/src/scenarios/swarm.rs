@@ -4,6 +4,7 @@ use anyhow::{Result, bail, ensure};
 
 use super::Test;
 use crate::swarm::plan::{Choice, Feature, Plan};
+use crate::swarm::slips::{self, Scenario};
 use crate::swarm::{self, campaign, volume};
 
 /// The name and seed of each run, and its features and actions. Each action is performed once.
@@ -71,6 +72,41 @@ const RUNS: &[(&str, u64, &str)] = &[
     ("a_wrong_clock", 18, "offset-commits,wrong-clock"),
 ];
 
+/// The slips of the quick suite.
+const QUICK_SLIPS: &[&str] = &[
+    "remove-voter/step-1-while-3-is-down",
+    "replace-lost-node/step-2-on-machine-1",
+];
+
+/// The slips that have lost records or availability before. The extended suite runs them, and each procedure without a slip.
+const PINNED_SLIPS: &[&str] = &[
+    "add-broker/with-id-and-disks-of-4",
+    "add-broker/without-log.retention.ms",
+    "add-broker/with-closed-address",
+    "restart-single-node/without-journal",
+    "restart-broker/with-stored-address",
+    "restart-broker/with-old-partitions",
+];
+
+fn slip_tests() -> impl Iterator<Item = Test> {
+    let all = Scenario::all();
+    for name in [QUICK_SLIPS, PINNED_SLIPS].concat() {
+        let exists = all.iter().any(|scenario| scenario.to_string() == name);
+        assert!(exists, "{name} is not a slip");
+    }
+    all.into_iter().filter_map(|scenario| {
+        let name = scenario.to_string();
+        let is_quick = QUICK_SLIPS.contains(&name.as_str());
+        let is_listed = is_quick || PINNED_SLIPS.contains(&name.as_str()) || scenario.is_control();
+        is_listed.then(|| Test {
+            is_extended: !is_quick,
+            ..Test::new(format!("slips::{name}"), move |_| {
+                slips::run(&scenario, 1).map(drop)
+            })
+        })
+    })
+}
+
 pub fn listed() -> Vec<Test> {
     let test = |&(name, seed, names): &(&str, u64, &'static str)| {
         let choice = Choice::exactly(names).expect("the names are valid");
@@ -89,6 +125,7 @@ pub fn listed() -> Vec<Test> {
     RUNS.iter()
         .map(test)
         .chain([control])
+        .chain(slip_tests())
         .map(Test::ours_only)
         .collect()
 }

@@ -24,6 +24,8 @@ pub struct Options {
     pub choice: Choice,
     /// Runs only the steps with these numbers.
     pub steps: Option<Vec<usize>>,
+    /// Runs these scenarios of the careless operator instead of random plans.
+    pub slips: Option<String>,
     /// The time for shrinking each failure.
     pub shrink: Duration,
     pub previous_release: Option<PathBuf>,

@@ -16,11 +16,11 @@ use super::cluster::CLONE;
 use super::declared_access;
 use super::model::{Contents, Model, Place, Violation};
 use super::node::files;
-use super::now_ms;
 use super::plan::{Action, Feature};
 use super::topics::{COMPACTED, EXPIRING, PLAIN, TIERED, TOMBSTONE_RETENTION, Topic, VALIDATED};
 use super::workloads::registers::{self, request};
 use super::workloads::{GROUPS, Producer, Shared, churn, extremes, tables, timestamps, zones};
+use super::{lock, now_ms};
 use crate::ensemble::Nodes as _;
 use crate::spoken::each;
 use crate::swarm::workloads::innocent::SERVICE_TOPIC;
@@ -364,14 +364,20 @@ pub fn checked_replicas(
                 promised - 1
             );
             let metadata = client.metadata()?.clone();
-            let replicas = metadata.partition(place)?.replicas.iter();
+            let state = metadata.partition(place)?;
+            let mut brokers = lock(&shared.listeners).clone();
+            if brokers.is_empty() {
+                for &node in &state.replicas {
+                    brokers.insert(node, metadata.address(node)?);
+                }
+            } else {
+                brokers.retain(|node, _| state.in_sync.contains(node));
+            }
+            ensure!(!brokers.is_empty(), "{place:?} has no replica to read");
+            let replicas = state.replicas.iter();
             replicas
-                .map(|&node| {
-                    Ok((
-                        node,
-                        client.read(&metadata.address(node)?, topic, partition, end)?,
-                    ))
-                })
+                .filter_map(|node| brokers.get_key_value(node))
+                .map(|(&node, address)| Ok((node, client.read(address, topic, partition, end)?)))
                 .collect::<Result<Vec<_>>>()
         })?;
         for (node, contents) in &replicas {

@@ -44,7 +44,7 @@ const CGROUP_BYTES: u64 = 256 << 20;
 pub const SMALL_BUDGET_BYTES: u64 = 16 << 20;
 
 /// Short intervals, so that background work that normally takes days happens within one run.
-const OPTIONS: &str = "auto.create.topics.enable=false group.initial.rebalance.delay.ms=0 replica.lag.time.max.ms=5000
+pub const OPTIONS: &str = "auto.create.topics.enable=false group.initial.rebalance.delay.ms=0 replica.lag.time.max.ms=5000
     log.retention.check.interval.ms=500 log.segment.delete.delay.ms=200 log.cleaner.backoff.ms=300 log.cleaner.dedupe.buffer.size=2097152
     log.durable.journal.bytes=1048576 leader.imbalance.check.interval.seconds=5 worker.threads=2
     offsets.topic.num.partitions=2 log.roll.ms=3000 share.coordinator.state.topic.num.partitions=1
@@ -66,6 +66,8 @@ pub struct Cluster {
     pub has_broker_retention: AtomicBool,
     /// The revision of the declared users, ACLs and quotas that a node gets at its next start.
     pub access_revision: AtomicU16,
+    /// Clients bootstrap from the nodes with ids up to this one.
+    pub last_bootstrap_node: u16,
     host: Ipv4Addr,
     nodes: Mutex<BTreeMap<u16, Node>>,
     pub store: ObjectStore,
@@ -90,6 +92,7 @@ impl Cluster {
             voters: voters.into(),
             has_broker_retention: plan.has(Feature::BrokerRetention).into(),
             access_revision: AtomicU16::new(0),
+            last_bootstrap_node: MAX_NODES,
             host: Ipv4Addr::new(127, b, c, d),
             nodes: Mutex::default(),
             namespaces: plan
@@ -158,7 +161,7 @@ impl Cluster {
     }
 
     /// With `switch`, standalone nodes share the clients' address.
-    fn at(&self, port: Port, slot: u16) -> SocketAddr {
+    pub fn at(&self, port: Port, slot: u16) -> SocketAddr {
         let Some(namespaces) = &self.namespaces else {
             return port.at(self.host, slot);
         };
@@ -221,7 +224,9 @@ impl Cluster {
 
     /// The addresses of all nodes that the cluster has or may get.
     pub fn bootstrap(&self) -> Vec<String> {
-        (1..=MAX_NODES).map(|id| self.address(id)).collect()
+        (1..=self.last_bootstrap_node)
+            .map(|id| self.address(id))
+            .collect()
     }
 
     pub fn client(&self) -> Client {

@@ -44,6 +44,9 @@ const BYTES_PER_RECORD: u64 = 1000;
 pub struct Shared {
     pub cluster: Cluster,
     pub topics: Vec<Topic>,
+    /// The brokers to read, and the addresses at which they listen. If there are any, a node may stay down or advertise a wrong address, and the
+    /// checks read only the in-sync replicas on these brokers.
+    pub listeners: Mutex<BTreeMap<u16, String>>,
     /// Increases when topics are replaced or restored. Clients then start anew, as the manual requires.
     pub generation: AtomicU64,
     /// Increases after damage or a topic's restore, so that consumer groups read the repaired or restored records.
@@ -75,7 +78,12 @@ pub struct Shared {
 
 impl Shared {
     pub fn new(cluster: Cluster) -> Self {
-        let (topics, mut model) = (Topic::all(&cluster.plan), Model::default());
+        let topics = Topic::all(&cluster.plan);
+        Self::with_topics(cluster, topics)
+    }
+
+    pub fn with_topics(cluster: Cluster, topics: Vec<Topic>) -> Self {
+        let mut model = Model::default();
         for place in topics.iter().flat_map(Topic::places) {
             let partition = model.partition(place);
             partition.is_compacted = topics
@@ -87,6 +95,7 @@ impl Shared {
             has_previous_release: cluster.plan.has(Feature::PreviousRelease).into(),
             cluster,
             topics,
+            listeners: Mutex::default(),
             generation: 0.into(),
             damage_count: 0.into(),
             stops_consumers: false.into(),

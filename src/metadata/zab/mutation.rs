@@ -44,6 +44,8 @@ pub enum Mutation {
     ReconfigAtCommit,
     /// A voter can be added or removed while another change is uncommitted.
     ReconfigWhilePending,
+    /// The voters can be changed although a majority of the new voters is not responding.
+    ReconfigWithoutQuorum,
     /// An epoch that was promised to another leader is promised again.
     EpochPromisedTwice,
     /// A leader continues although a member of its quorum has a better history.
@@ -80,7 +82,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// The mutations of the peer. `FoundingUnmarked` and `LinksJudgedOnce` apply to peer connections instead.
-    pub const ALL: [Mutation; 24] = [
+    pub const ALL: [Mutation; 25] = [
         Mutation::TruncatedOnDiskOnly,
         Mutation::NewLeaderAckedEarly,
         Mutation::EpochBeforeHistory,
@@ -96,6 +98,7 @@ impl Mutation {
         Mutation::TruncationSkipped,
         Mutation::ReconfigAtCommit,
         Mutation::ReconfigWhilePending,
+        Mutation::ReconfigWithoutQuorum,
         Mutation::EpochPromisedTwice,
         Mutation::BetterHistoryIgnored,
         Mutation::AckEpochEarly,

@@ -2,9 +2,13 @@
 //!
 //! A change is proposed only after the previous change and the leader's initial history are committed (the latter holds for every established
 //! leader). So at most two configurations are in use at any time, and they differ by one voter.
+//!
+//! A change takes effect before it is committed, and only a quorum of the new voters can undo it. The leader therefore rejects a change unless such
+//! a quorum is responding.
 
 use uuid::Uuid;
 
+use crate::learner::Learner;
 use crate::message::ProposalKind;
 use crate::peer::Peer;
 use crate::voters::{MAX_HOST_BYTES, MAX_VOTERS, Voter, Voters};
@@ -43,9 +47,53 @@ pub enum ReconfigError {
     Host(NodeId),
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum VoterChangeError {
+    #[error(transparent)]
+    Invalid(#[from] ReconfigError),
+    /// A majority of `voters` is not responding. `absent` has the voters that do not count.
+    #[error(
+        "the change would cost the quorum: the voters would be {}, and a majority of them must respond, but {}",
+        .voters.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", "),
+        .absent.iter().map(AbsentVoter::to_string).collect::<Vec<_>>().join(", and ")
+    )]
+    NoQuorum {
+        voters: Vec<NodeId>,
+        absent: Vec<AbsentVoter>,
+    },
+}
+
+/// A voter that cannot acknowledge a change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum AbsentVoter {
+    #[error("node {0} is not responding (start it, or remove it from the voters first)")]
+    Silent(NodeId),
+    #[error(
+        "node {0} does not have the given directory id (take the id from the meta.properties of that node)"
+    )]
+    OtherDisk(NodeId),
+}
+
 impl Peer {
     /// The change takes effect immediately, and is committed with the returned zxid.
-    pub fn reconfigure(&mut self, change: Change) -> Result<Zxid, ReconfigError> {
+    pub fn change_voters(&mut self, change: Change) -> Result<Zxid, VoterChangeError> {
+        let changed = self.changed_voters(&change)?;
+        let absent = self.absent_voters(&changed);
+        if changed.len() - absent.len() < changed.majority()
+            && !mutated!(self, ReconfigWithoutQuorum)
+        {
+            let voters = changed.nodes().collect();
+            return Err(VoterChangeError::NoQuorum { voters, absent });
+        }
+        let zxid = self.propose_kind(ProposalKind::Reconfig, changed.encode());
+        // With one voter fewer, pending proposals may now have a quorum.
+        self.advance_commit();
+        self.drain_inbox();
+        Ok(zxid.map_err(|_| ReconfigError::NotLeading)?)
+    }
+
+    /// The voters after a valid change.
+    fn changed_voters(&self, change: &Change) -> Result<Voters, ReconfigError> {
         if !self.is_leading() {
             return Err(ReconfigError::NotLeading);
         }
@@ -75,16 +123,26 @@ impl Peer {
         if changed.len() > MAX_VOTERS {
             return Err(ReconfigError::TooMany);
         }
-        if let (true, Change::Remove(node)) = (changed.is_empty(), &change) {
+        if let (true, Change::Remove(node)) = (changed.is_empty(), change) {
             return Err(ReconfigError::LastVoter(*node));
         }
         // After a manual change, the set of voters is final, and no voter is added automatically.
-        let changed = self.with_addresses(&changed);
-        let zxid = self.propose_kind(ProposalKind::Reconfig, changed.encode());
-        // With one voter fewer, pending proposals may now have a quorum.
-        self.advance_commit();
-        self.drain_inbox();
-        zxid.map_err(|_| ReconfigError::NotLeading)
+        Ok(self.with_addresses(&changed))
+    }
+
+    /// The members of `voters` that have not responded within the timeout, or lack the disk that holds their vote.
+    fn absent_voters(&self, voters: &Voters) -> Vec<AbsentVoter> {
+        let timeout_ms = self.settings.timeout_ms as i64;
+        let is_responding = |learner: &Learner| {
+            learner.has_accepted_epoch() && self.now < learner.last_heard.plus_ms(timeout_ms)
+        };
+        let absent = voters.nodes().filter_map(|node| {
+            if node != self.id && !self.learner(node).is_some_and(is_responding) {
+                return Some(AbsentVoter::Silent(node));
+            }
+            (!self.counts_in(voters, node)).then_some(AbsentVoter::OtherDisk(node))
+        });
+        absent.collect()
     }
 
     fn has_pending_change(&self) -> bool {

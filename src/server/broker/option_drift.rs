@@ -140,6 +140,7 @@ async fn differences(service: &OptionDrift, node: &Node) -> Option<Vec<Differenc
     let former_voters = service.seen_voters.lock().clone();
     let (config, image) = (node.config(), node.metadata());
     let mut nodes = NodeOptions::published(&image);
+    let unregistered = comparison::unregistered(&image, &nodes);
     let own = || NodeOptions::of(&config, node.metadata.incarnation());
     nodes.entry(node.id).or_insert_with(own);
     let mut inputs = Inputs {
@@ -147,6 +148,7 @@ async fn differences(service: &OptionDrift, node: &Node) -> Option<Vec<Differenc
         image: &image,
         voters: &status.voters,
         former_voters,
+        unregistered,
         running: nodes.keys().copied().chain(status.voters.nodes()).collect(),
         nodes,
     };

@@ -303,9 +303,15 @@ impl World {
             }
         };
         let wanted = format!("{change:?}");
-        let changed = running.peer.reconfigure(change);
+        let changed = running.peer.change_voters(change);
+        let voters = running.peer.voters().clone();
+        let has_quorum = voters.is_quorum(running.connected.iter().copied().chain([leader]));
         self.note(|| format!("{leader} is asked to {wanted}: {changed:x?}"));
         count("reconfigurations", u64::from(changed.is_ok()));
+        if changed.is_ok() && !has_quorum {
+            let reason = format!("{leader} accepted {wanted} without a majority of {voters}");
+            return violated(Property::ChangeKeepsQuorum, reason);
+        }
         self.settle(leader)
     }
 

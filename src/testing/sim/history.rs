@@ -38,6 +38,8 @@ pub(crate) enum Property {
     CurrentReads,
     /// A request is applied once, however often it is sent.
     AppliedOnce,
+    /// A leader accepts a change of the voters only while it is connected to a majority of the new voters.
+    ChangeKeepsQuorum,
     /// Once the faults end, a leader is elected, all nodes converge, and requests get responses.
     Progress,
     /// No node stops because of a violated invariant, or rejects its own disk.

@@ -4,7 +4,7 @@
 //! immediately, and applies committed proposals. It holds responses and reads until their zxid is applied locally, and drops them when an
 //! election begins.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -62,6 +62,8 @@ pub(crate) struct Running {
     pub(crate) app: App,
     /// The hello that each peer sent when its connection opened.
     pub(crate) hellos: BTreeMap<NodeId, dohle_zab::Hello>,
+    /// The peers whose connections this node considers open.
+    pub(crate) connected: BTreeSet<NodeId>,
     /// The writes that are not durable yet. The first is in progress.
     pub(crate) writes: VecDeque<Persist>,
     /// The requests that this leader has proposed but not applied.
@@ -168,6 +170,7 @@ impl Server {
             log,
             app,
             hellos: BTreeMap::new(),
+            connected: BTreeSet::new(),
             writes: VecDeque::new(),
             proposed: BTreeMap::new(),
             pending: BTreeMap::new(),

@@ -440,6 +440,11 @@ impl World {
     pub(crate) fn input(&mut self, node: NodeId, input: Input) -> Result<(), Violation> {
         let tick = self.tick(node);
         if let Some(running) = self.running(node) {
+            match input {
+                Input::Connected(peer) => drop(running.connected.insert(peer)),
+                Input::Disconnected(peer) => drop(running.connected.remove(&peer)),
+                _ => {}
+            }
             running.peer.step(input, tick);
         }
         self.settle(node)

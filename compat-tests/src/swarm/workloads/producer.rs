@@ -61,6 +61,8 @@ pub struct Producer {
     pub produce_version: i16,
     /// How far the records' timestamps are behind the clock.
     pub lag_ms: i64,
+    /// The key of all records in the compacted topic, and whether they are tombstones. By default, both are random.
+    pub fixed_key: Option<(u64, bool)>,
     transactional_id: Option<&'static str>,
     generation: u64,
 }
@@ -87,6 +89,7 @@ impl Producer {
             sequences: BTreeMap::new(),
             produce_version: 9,
             lag_ms: 0,
+            fixed_key: None,
             transactional_id,
             generation: shared.generation.load(Ordering::Relaxed),
         })
@@ -153,6 +156,10 @@ impl Producer {
                 && shared.has(Feature::Tombstones)
                 && !is_draining
                 && random.random_bool(0.35);
+            let (key, is_tombstone) = match self.fixed_key {
+                Some((key, is_tombstone)) => (Some(key), is_tombstone),
+                None => (key, is_tombstone),
+            };
             let (key_text, value) = (key.map(|key| key.to_string()), topic.value(id));
             let header = Header {
                 key: ID_HEADER.as_bytes(),

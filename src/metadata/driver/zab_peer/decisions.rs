@@ -28,7 +28,7 @@ use dohle_controller::{
     Environment, MetadataDelta, Mutations, WithObservations, decide, features, founding_mark,
     producer_ids,
 };
-use dohle_zab::{Change, ReconfigError, Request, Voter, Voters};
+use dohle_zab::{Change, ReconfigError, Request, Voter, VoterChangeError, Voters};
 
 impl Driver {
     pub(super) fn session_timeout_ms(&self) -> i64 {
@@ -177,8 +177,11 @@ impl Driver {
 
     /// Sets `after` to the zxid that must commit before the reply is valid.
     fn change_voters(&mut self, after: &mut Zxid, change: Change) -> Result<(), ApiError> {
-        *after = self.peer.reconfigure(change).map_err(|error| {
-            let code = match error {
+        *after = self.peer.change_voters(change).map_err(|error| {
+            let VoterChangeError::Invalid(invalid) = error else {
+                return ApiError::new(ErrorCode::InvalidRequest, error.to_string());
+            };
+            let code = match invalid {
                 ReconfigError::NotLeading => ErrorCode::NotController,
                 ReconfigError::AlreadyAVoter(_) => ErrorCode::DuplicateVoter,
                 ReconfigError::NotAVoter(_) => ErrorCode::VoterNotFound,

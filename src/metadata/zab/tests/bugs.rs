@@ -277,7 +277,7 @@ fn an_epoch_is_acknowledged_when_it_is_accepted_durably() {
 #[test]
 fn the_scenarios_see_what_they_are_about() {
     use Mutation as M;
-    let scenarios: [(M, fn()); 24] = [
+    let scenarios: [(M, fn()); 25] = [
         (
             M::TruncatedOnDiskOnly,
             zookeeper_2845_memory_follows_the_disk,
@@ -334,6 +334,10 @@ fn the_scenarios_see_what_they_are_about() {
         (
             M::ReconfigWhilePending,
             reconfiguration::one_change_at_a_time_and_only_what_makes_sense,
+        ),
+        (
+            M::ReconfigWithoutQuorum,
+            reconfiguration::removing_a_running_voter_is_rejected_while_another_is_down,
         ),
         (
             M::EpochPromisedTwice,

@@ -75,7 +75,7 @@ impl World {
             _ => Change::Remove(NodeId(other)),
         };
         if self.is_up(node) {
-            let _ = self.ensemble.peer(node).reconfigure(change);
+            let _ = self.ensemble.peer(node).change_voters(change);
             self.ensemble.take_ready(NodeId(node));
         }
     }

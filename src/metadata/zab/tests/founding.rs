@@ -493,7 +493,9 @@ fn one_server_becomes_three_in_whatever_order_they_start() {
         ensemble.run();
         assert_eq!(ensemble.image(), "a b");
         // A manually removed voter is not added again.
-        let removed = ensemble.peer(leader).reconfigure(Change::Remove(NodeId(1)));
+        let removed = ensemble
+            .peer(leader)
+            .change_voters(Change::Remove(NodeId(1)));
         removed.unwrap();
         ensemble.take_ready(NodeId(leader));
         ensemble.run();

@@ -351,3 +351,66 @@ fn a_voter_that_was_being_added_is_met_in_its_later_round() {
     assert_eq!(ensemble.leader(), 1);
     assert_eq!(voters_at(&mut ensemble, 2), [1, 2]);
 }
+
+fn no_quorum(voters: &[i32], absent: &[AbsentVoter]) -> Result<Zxid, VoterChangeError> {
+    Err(VoterChangeError::NoQuorum {
+        voters: voters.iter().copied().map(NodeId).collect(),
+        absent: absent.to_vec(),
+    })
+}
+
+#[test]
+pub(super) fn removing_a_running_voter_is_rejected_while_another_is_down() {
+    for is_disconnected in [true, false] {
+        let mut ensemble = Ensemble::started(3, 0);
+        if is_disconnected {
+            ensemble.crash(1);
+        } else {
+            ensemble.cut_silently(1, 3);
+            ensemble.cut_silently(1, 2);
+            ensemble.advance(2_500);
+        }
+        for (removed, remaining) in [(2, [1, 3]), (3, [1, 2])] {
+            let change = Change::Remove(NodeId(removed));
+            assert_eq!(
+                ensemble.peer(3).change_voters(change),
+                no_quorum(&remaining, &[AbsentVoter::Silent(NodeId(1))])
+            );
+        }
+        assert_eq!(
+            remove(&mut ensemble, 3, 2),
+            Err(ReconfigError::NotUpToDate(NodeId(1)))
+        );
+        remove(&mut ensemble, 3, 1).unwrap();
+        ensemble.propose(3, "a");
+        ensemble.run();
+        assert_eq!(ensemble.server(2).image, ["a"]);
+    }
+}
+
+#[test]
+fn a_wrong_directory_id_is_rejected_if_the_quorum_needs_the_new_voter() {
+    let mut ensemble = with_directories();
+    ensemble.install(4, Disk::default());
+    ensemble.start_with(4, with_directory(4, Ensemble::directory_of(4)));
+    ensemble.crash(2);
+    ensemble.settle();
+    let leader = ensemble.leader();
+    let mut add_with_disk_of = |node| {
+        let voter = voter(4).with_directory(Ensemble::directory_of(node));
+        let change = Change::Add(NodeId(4), voter);
+        ensemble.peer(leader).change_voters(change)
+    };
+    let absent = [
+        AbsentVoter::Silent(NodeId(2)),
+        AbsentVoter::OtherDisk(NodeId(4)),
+    ];
+    let rejected = add_with_disk_of(1);
+    assert_eq!(rejected, no_quorum(&[1, 2, 3, 4], &absent));
+    let message = rejected.unwrap_err().to_string();
+    assert!(message.contains("node 4 does not have the given directory id"));
+    add_with_disk_of(4).unwrap();
+    ensemble.propose(leader, "a");
+    ensemble.run();
+    assert_eq!(ensemble.image(), "a");
+}

@@ -20,6 +20,8 @@ pub(super) struct Inputs<'a> {
     /// The nodes that have been voters at some time since this node joined.
     pub former_voters: BTreeSet<NodeId>,
     pub running: BTreeSet<NodeId>,
+    /// The nodes that have published a broker's options, but have no registration. They need not be running.
+    pub unregistered: BTreeSet<NodeId>,
     /// The options of the running nodes. Nodes of older releases are missing.
     pub nodes: BTreeMap<NodeId, NodeOptions>,
 }
@@ -31,6 +33,18 @@ pub(super) fn compare(inputs: &Inputs<'_>) -> Vec<Difference> {
     found.extend(topics::compare(inputs));
     found.extend(first_users::compare(inputs));
     found
+}
+
+/// The value of `Inputs::unregistered`.
+pub(super) fn unregistered(
+    image: &MetadataImage,
+    nodes: &BTreeMap<NodeId, NodeOptions>,
+) -> BTreeSet<NodeId> {
+    let brokers = nodes.iter().filter(|(_, options)| options.is_broker);
+    brokers
+        .map(|(id, _)| *id)
+        .filter(|id| image.broker(*id).is_none())
+        .collect()
 }
 
 /// Formats ids as `node 1` or `nodes 1 and 2`.

@@ -34,6 +34,7 @@ struct Cluster {
     image: MetadataImage,
     voters: Voters,
     former_voters: BTreeSet<NodeId>,
+    unregistered: BTreeSet<NodeId>,
     /// The options of the running nodes, from node 1 on.
     options: Vec<String>,
 }
@@ -50,6 +51,7 @@ impl Cluster {
             image: cluster_of(&[(1, None), (2, None), (3, None)]),
             voters: Voters::new(ids(voters).map(voter)),
             former_voters: BTreeSet::new(),
+            unregistered: BTreeSet::new(),
             options: options
                 .iter()
                 .map(|options| (*options).to_owned())
@@ -82,6 +84,7 @@ impl Cluster {
             image: &self.image,
             voters: &self.voters,
             former_voters: self.former_voters.clone(),
+            unregistered: self.unregistered.clone(),
             running: nodes.clone().map(|(id, _)| id).collect(),
             nodes: nodes.collect(),
         })
@@ -162,6 +165,24 @@ fn voters_that_the_lists_omit_are_reported() {
     cluster.assert_reports(&[&format!("~include node 4 => {edited}")]);
     cluster.options = [edited, three, edited, edited].map(String::clone).into();
     cluster.assert_reports(&[&format!("~outdated on node 2 => {edited}")]);
+}
+
+#[test]
+fn an_unregistered_broker_is_reported_while_it_runs_or_votes() {
+    let three = &list("123");
+    let mut cluster = Cluster::new("123", &[three, three, three, three]);
+    let published = [(3, ""), (4, ""), (5, "process.roles=controller")].map(|(id, role)| {
+        let config = config(&format!("node.id={id} {} {role}", list("5")));
+        (NodeId(id), NodeOptions::of(&config, Uuid::nil()))
+    });
+    cluster.unregistered = comparison::unregistered(&cluster.image, &published.into());
+    cluster.assert_reports(&["~node 4 is running, but its broker was unregistered => stop node 4"]);
+    cluster.options.pop();
+    cluster.assert_reports(&[]);
+
+    cluster.options.pop();
+    cluster.unregistered = ids("3").collect();
+    cluster.assert_reports(&["node 3 is stopped and unregistered => --controller-id 3"]);
 }
 
 #[test]
@@ -326,6 +347,7 @@ fn an_edited_first_user_is_reported_but_an_administrators_change_is_not() {
             image: &image,
             voters: &Voters::of([NodeId(1)]),
             former_voters: BTreeSet::new(),
+            unregistered: BTreeSet::new(),
             running: BTreeSet::new(),
             nodes: [(NodeId(1), own.clone())].into(),
         });

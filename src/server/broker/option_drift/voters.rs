@@ -24,6 +24,12 @@ pub(super) fn compare(inputs: &Inputs<'_>) -> Vec<Difference> {
     found.extend(idle_controllers(inputs));
     found.extend(
         inputs
+            .unregistered
+            .iter()
+            .filter_map(|id| unfinished_removal(inputs, *id)),
+    );
+    found.extend(
+        inputs
             .voters
             .iter()
             .filter_map(|voter| moved(inputs, voter)),
@@ -235,6 +241,29 @@ fn idle_controllers(inputs: &Inputs<'_>) -> Option<Difference> {
         next: format!(
             "add {} to ensemble.voters, and run `dohle explain` again for the command that adds a voter. For an observer, set process.roles=broker",
             nodes(&idle)
+        ),
+    })
+}
+
+/// An unregistered broker that still runs, or still has a vote. `unlisted_voters` reports such a voter once no node lists it.
+fn unfinished_removal(inputs: &Inputs<'_>, id: NodeId) -> Option<Difference> {
+    if inputs.running.contains(&id) {
+        return Some(Difference {
+            subject: Subject::Voters,
+            may_be_temporary: true,
+            cause: format!("node {id} is running, but its broker was unregistered"),
+            evidence: vec!["an unregistered broker serves no partitions, and registers again only when it starts".to_owned()],
+            next: format!("stop node {id} if you meant to remove it, and otherwise restart it"),
+        });
+    }
+    (inputs.voters.contains(id) && is_listed(inputs, id)).then(|| Difference {
+        subject: Subject::Voters,
+        may_be_temporary: false,
+        cause: format!("node {id} is stopped and unregistered, but is still a voter"),
+        evidence: vec![voters_evidence(inputs)],
+        next: format!(
+            "to finish its removal, run {}. Otherwise, start node {id}",
+            removal(inputs, id)
         ),
     })
 }

@@ -1,0 +1,360 @@
+//! The manual's procedures that change a cluster's nodes, disks or replicas, as lists of steps. `tests` compares them with the manual.
+//!
+//! Commands and options have placeholders in braces, which `Trial::expand` defines. Nodes 1 to 3 are the first voters.
+
+use self::Act::*;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Act {
+    /// Starts the node, and waits until it is ready.
+    Start,
+    /// Starts a node that cannot be ready yet.
+    Launch,
+    Stop,
+    Kill,
+    /// Stops and starts the node, and waits until it is in sync.
+    Restart,
+    /// Sets options in the node's file. Spaces separate them.
+    Edit(&'static str),
+    EraseDisks,
+    /// Copies the first log directory to `{disks}/third`.
+    CopyFirstDisk,
+    /// Another program takes the node's client port, as if the machine had lost that address.
+    LoseAddress,
+    /// A command line, without the options that locate the cluster.
+    Run(&'static str),
+    Await(Condition),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Condition {
+    /// The node is ready, and no partition is under-replicated or moving.
+    InSync,
+    NoReplicas,
+    SecondDiskIsEmpty,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Step {
+    /// The node on whose machine the operator types.
+    pub machine: u16,
+    /// The node that a command names.
+    pub node: u16,
+    pub act: Act,
+}
+
+pub const fn on(node: u16, act: Act) -> Step {
+    Step {
+        machine: node,
+        node,
+        act,
+    }
+}
+
+/// A command about a node whose machine is lost.
+const fn about(node: u16, command: &'static str) -> Step {
+    Step {
+        machine: 1,
+        node,
+        act: Run(command),
+    }
+}
+
+#[derive(Debug)]
+pub struct Procedure {
+    pub name: &'static str,
+    /// A page in `docs`, and the headings of its sections that describe the procedure.
+    pub manual: (&'static str, &'static [&'static str]),
+    /// The number of nodes at the beginning.
+    pub nodes: u16,
+    /// The events that lead to the procedure. They have no slips.
+    pub setup: &'static [Step],
+    pub steps: &'static [Step],
+    /// Whether the only step is a start, to which the slips of `starts` apply.
+    pub has_start_slips: bool,
+}
+
+const THREE_NODES: Procedure = Procedure {
+    name: "",
+    manual: ("", &[]),
+    nodes: 3,
+    setup: &[],
+    steps: &[],
+    has_start_slips: false,
+};
+const FOUR_NODES: Procedure = Procedure {
+    nodes: 4,
+    ..THREE_NODES
+};
+
+const ADD_VOTER: &str =
+    "kafka-metadata-quorum.sh --command-config {local-controller-properties} add-controller";
+const REMOVE_VOTER: &str = "kafka-metadata-quorum.sh remove-controller --controller-id {id} --controller-directory-id {local-directory-id}";
+const REMOVE_LOST_VOTER: &str = "kafka-metadata-quorum.sh remove-controller --controller-id {id} --controller-directory-id {directory-id}";
+const DRAIN: &str = "dohle drain {id}";
+pub const UNREGISTER: &str = "kafka-cluster.sh unregister --id {id}";
+const IN_SYNC: Act = Await(Condition::InSync);
+
+/// The lines that a single node lacks.
+pub const CLUSTER_OPTIONS: &str = "ensemble.voters={voters} ensemble.secret=the-secret-of-the-swarm-test default.replication.factor=3 min.insync.replicas=2";
+const MOVE_VOTER_3: Act = Edit("ensemble.voters={voters-with-3-moved}");
+const ADD_SECURED_LISTENER: Act = Edit(
+    "listeners=CLIENT://{client},SECURED://{other-client} advertised.listeners=CLIENT://{client},SECURED://{other-client}
+    listener.security.protocol.map=CLIENT:PLAINTEXT,SECURED:SASL_PLAINTEXT sasl.enabled.mechanisms=SCRAM-SHA-256
+    authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer super.users=User:ANONYMOUS",
+);
+const USE_SECURED_LISTENER: Act = Edit("inter.broker.listener.name=SECURED");
+pub const MOVE_LISTENER: Act = Edit("listeners=CLIENT://{other-client}");
+pub const ADVERTISE_MOVED_LISTENER: Act = Edit("advertised.listeners=CLIENT://{other-client}");
+
+pub const PROCEDURES: &[Procedure] = &[
+    Procedure {
+        name: "add-broker",
+        manual: ("replicas.md", &["Add the new node"]),
+        steps: &[on(5, Start)],
+        has_start_slips: true,
+        ..FOUR_NODES
+    },
+    Procedure {
+        name: "add-voter",
+        manual: ("replicas.md", &["Add the new node"]),
+        steps: &[on(4, Run(ADD_VOTER))],
+        ..FOUR_NODES
+    },
+    Procedure {
+        name: "remove-voter",
+        manual: ("replicas.md", &["Remove the old node"]),
+        steps: &[on(2, Run(REMOVE_VOTER))],
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "remove-broker",
+        manual: ("replicas.md", &["Remove the old node"]),
+        steps: &[on(4, Run(DRAIN)), on(4, Stop), on(4, Run(UNREGISTER))],
+        ..FOUR_NODES
+    },
+    Procedure {
+        name: "replace-node",
+        manual: ("replicas.md", &["Replace a node"]),
+        steps: &[
+            on(4, Start),
+            on(4, Run(ADD_VOTER)),
+            on(2, Run(DRAIN)),
+            on(2, Run(REMOVE_VOTER)),
+            on(2, Stop),
+            on(2, Run(UNREGISTER)),
+        ],
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "replace-lost-node",
+        manual: ("replicas.md", &["If the old node is permanently down"]),
+        setup: &[on(2, Kill)],
+        steps: &[
+            on(4, Start),
+            on(4, Run(ADD_VOTER)),
+            about(2, DRAIN),
+            about(2, REMOVE_LOST_VOTER),
+            about(2, UNREGISTER),
+        ],
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "cancel-drain",
+        manual: ("replicas.md", &["Drained brokers"]),
+        steps: &[on(4, Run(DRAIN)), on(4, Run("dohle drain {id} --cancel"))],
+        ..FOUR_NODES
+    },
+    Procedure {
+        name: "reassign",
+        manual: ("replicas.md", &["Rebalancing and your own reassignments"]),
+        steps: &[
+            on(4, Run("dohle reassign move plain --to {id},2,3")),
+            on(4, IN_SYNC),
+        ],
+        ..FOUR_NODES
+    },
+    Procedure {
+        name: "return-after-long-repair",
+        manual: ("replicas.md", &["When a rebalance starts"]),
+        setup: &[
+            on(
+                1,
+                Run("dohle configs set broker auto.rebalance.broker.gone.ms=3000"),
+            ),
+            on(4, Stop),
+            on(4, Await(Condition::NoReplicas)),
+        ],
+        steps: &[on(4, Start)],
+        ..FOUR_NODES
+    },
+    Procedure {
+        name: "grow-to-three",
+        manual: ("cluster.md", &["Grow from one node to three"]),
+        nodes: 1,
+        steps: &[
+            on(2, Launch),
+            on(3, Launch),
+            on(1, Edit(CLUSTER_OPTIONS)),
+            on(1, Restart),
+            on(3, IN_SYNC),
+            on(2, IN_SYNC),
+            on(1, Run("dohle configs set broker min.insync.replicas=2")),
+            on(1, Run("dohle reassign move plain --to 1,2,3")),
+            on(1, Run("dohle reassign move compacted --to 1,2,3")),
+            on(1, IN_SYNC),
+        ],
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "change-voter-address",
+        manual: ("cluster.md", &["Other addresses"]),
+        steps: &[
+            on(3, MOVE_VOTER_3),
+            on(3, Restart),
+            on(1, MOVE_VOTER_3),
+            on(1, Restart),
+            on(2, MOVE_VOTER_3),
+            on(2, Restart),
+        ],
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "change-client-address",
+        manual: ("cluster.md", &["Other addresses"]),
+        setup: &[on(2, Stop), on(2, LoseAddress)],
+        steps: &[
+            on(2, MOVE_LISTENER),
+            on(2, ADVERTISE_MOVED_LISTENER),
+            on(2, Start),
+        ],
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "secure-replication",
+        manual: (
+            "securing-a-running-cluster.md",
+            &[
+                "2. Add the listener and the authorizer",
+                "4. Move the brokers",
+            ],
+        ),
+        steps: &[
+            on(1, ADD_SECURED_LISTENER),
+            on(1, Restart),
+            on(2, ADD_SECURED_LISTENER),
+            on(2, Restart),
+            on(3, ADD_SECURED_LISTENER),
+            on(3, Restart),
+            on(1, USE_SECURED_LISTENER),
+            on(1, Restart),
+            on(2, USE_SECURED_LISTENER),
+            on(2, Restart),
+            on(3, USE_SECURED_LISTENER),
+            on(3, Restart),
+        ],
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "rolling-restart",
+        manual: ("upgrading.md", &["Rolling upgrade"]),
+        steps: &[
+            on(1, Stop),
+            on(1, Start),
+            on(1, IN_SYNC),
+            on(2, Stop),
+            on(2, Start),
+            on(2, IN_SYNC),
+            on(3, Stop),
+            on(3, Start),
+            on(3, IN_SYNC),
+        ],
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "restart-voter",
+        manual: ("disks.md", &["Starting after a crash"]),
+        setup: &[on(2, Kill)],
+        steps: &[on(2, Start)],
+        has_start_slips: true,
+        ..FOUR_NODES
+    },
+    Procedure {
+        name: "restart-broker",
+        manual: ("disks.md", &["Starting after a crash"]),
+        setup: &[on(4, Kill)],
+        steps: &[on(4, Start)],
+        has_start_slips: true,
+        ..FOUR_NODES
+    },
+    Procedure {
+        name: "restart-single-node",
+        manual: ("disks.md", &["Starting after a crash"]),
+        nodes: 1,
+        setup: &[on(1, Kill)],
+        steps: &[on(1, Start)],
+        has_start_slips: true,
+    },
+    Procedure {
+        name: "replace-disk",
+        manual: ("cluster.md", &["Lose one disk"]),
+        steps: &[on(3, Stop), on(3, EraseDisks), on(3, Start), on(3, IN_SYNC)],
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "replace-first-disk",
+        manual: ("disks.md", &["Replace the first disk"]),
+        steps: &[
+            on(2, Stop),
+            on(2, CopyFirstDisk),
+            on(2, Edit("log.dirs={disks}/third,{disks}/second")),
+            on(2, Start),
+        ],
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "empty-disk",
+        manual: ("disks.md", &["Empty a disk", "Move a partition"]),
+        steps: &[
+            on(
+                2,
+                Run(
+                    "kafka-configs.sh --alter --entity-type brokers --entity-name {id} --add-config cordoned.log.dirs={disks}/second",
+                ),
+            ),
+            on(
+                2,
+                Run(
+                    "kafka-reassign-partitions.sh --reassignment-json-file {local-move-plan} --execute",
+                ),
+            ),
+            on(2, Await(Condition::SecondDiskIsEmpty)),
+            on(2, Stop),
+            on(2, Edit("log.dirs={disks}/first")),
+            on(2, Start),
+            on(2, Run("dohle configs reset broker/{id} cordoned.log.dirs")),
+        ],
+        ..THREE_NODES
+    },
+    // The election gives up the records of `single`, which the model therefore omits. It must spare all other topics.
+    Procedure {
+        name: "elect-unclean-leader",
+        manual: ("recovery.md", &["The last in-sync replica"]),
+        setup: &[
+            on(
+                4,
+                Run(
+                    "kafka-topics.sh --create --topic single --replica-assignment {id} --config cleanup.policy=delete",
+                ),
+            ),
+            on(4, IN_SYNC),
+            on(4, Kill),
+            on(1, Run("dohle reassign move single --to {id}")),
+        ],
+        steps: &[on(
+            1,
+            Run("kafka-leader-election.sh --election-type unclean --all-topic-partitions"),
+        )],
+        ..FOUR_NODES
+    },
+];

@@ -1,0 +1,471 @@
+//! Performs a scenario on a new cluster under load.
+//!
+//! The operator makes only one mistake, and therefore abandons the procedure when a step fails. After the first checks, the operator corrects
+//! a wrong start and starts the stopped nodes, and the checks run again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use dohle_testkit::process::log_tail;
+use dohle_testkit::wait;
+use rustix::process::Signal;
+use serde_json::json;
+
+use super::procedures::{Act, CLUSTER_OPTIONS, Condition, Step, on};
+use super::scenario::{Scenario, Slip};
+use crate::binary;
+use crate::ensemble::Nodes as _;
+use crate::swarm::cluster::{self, Cluster};
+use crate::swarm::model::Violation;
+use crate::swarm::node::{self, Port, copy_dir};
+use crate::swarm::plan::{Feature, Plan};
+use crate::swarm::topics::Topic;
+use crate::swarm::workloads::{self, Shared};
+use crate::swarm::{Finish, lock};
+
+/// How long the operator waits for a step after a slip.
+const PATIENCE: Duration = Duration::from_secs(20);
+const MACHINES: u16 = 5;
+/// Added to a slot for a second port of the same kind, at which nothing listens at first.
+const OTHER_PORT: u16 = 50;
+
+/// The options that only the test needs. No slip removes them, so no node falls back to a default port.
+const TEST_OPTIONS: &str = "http.listen={http} listener.security.protocol.map=CLIENT:PLAINTEXT inter.broker.listener.name=CLIENT
+    leader.imbalance.check.interval.seconds=1 auto.rebalance.disk.percent=100";
+/// The records are 30 days old. Only `log.retention.ms` keeps those of the plain topic, and only `log.cleanup.policy` those of the compacted one.
+const NODE_OPTIONS: &str = "node.id={id} log.dirs={disks}/first,{disks}/second listeners=CLIENT://{client} advertised.listeners=CLIENT://{client}
+    log.retention.ms=-1 log.cleanup.policy=compact";
+
+type File = BTreeMap<String, String>;
+
+fn lines(options: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
+    options
+        .split_whitespace()
+        .filter_map(|option| option.split_once('='))
+}
+
+/// The lines that an operator writes for a node of a cluster.
+pub fn standard_lines(node: u16) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let listener = lines("ensemble.listener={peer}").filter(move |_| node > 3);
+    lines(NODE_OPTIONS)
+        .chain(lines(CLUSTER_OPTIONS))
+        .chain(listener)
+}
+
+/// The names of the live partitions' directories in a log directory.
+pub fn partition_dirs(log_dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(log_dir).into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    let has_index = |name: &String| {
+        name.rsplit_once('-')
+            .is_some_and(|(_, index)| index.parse::<u32>().is_ok())
+    };
+    names.filter(has_index).collect()
+}
+
+pub struct Trial<'a> {
+    pub shared: &'a Shared,
+    pub cluster: &'a Cluster,
+    pub scenario: &'a Scenario,
+    /// Each machine's configuration file, without the slip of a start.
+    pub files: BTreeMap<u16, File>,
+    /// The nodes that the operator has started and not stopped, with the length of their logs at the start.
+    pub started: BTreeMap<u16, usize>,
+    /// The nodes that the operator has stopped, and those whose disks the operator has erased.
+    stopped: BTreeSet<u16>,
+    erased: BTreeSet<u16>,
+    /// The current and the original paths of the files that a wrong start lacks.
+    pub hidden: Vec<(PathBuf, PathBuf)>,
+    pub cluster_id: String,
+    /// The errors and findings that the operator has seen.
+    pub messages: Vec<String>,
+    patience: Duration,
+}
+
+/// Returns the messages that the operator has seen.
+pub fn run(scenario: &Scenario, seed: u64, dir: &Path) -> Result<Vec<String>> {
+    let features = [
+        Feature::Compacted,
+        Feature::Tombstones,
+        Feature::OldTimestamps,
+    ];
+    let plan = Plan {
+        seed,
+        features: features.into(),
+        steps: Vec::new(),
+    };
+    let mut cluster = Cluster::new(&plan, dir.to_owned(), &binary::dohle()?)?;
+    // A node that a slip has left alone must not serve as a cluster of its own.
+    cluster.last_bootstrap_node = scenario.procedure.nodes.min(3);
+    let mut topics = Topic::all(&plan);
+    for topic in &mut topics {
+        // There are enough partitions for every broker to lead one of each topic.
+        topic.partitions = MACHINES.into();
+        topic
+            .configs
+            .retain(|config| !config.starts_with("cleanup.policy"));
+        topic.configs.push(match topic.is_compacted {
+            true => "retention.ms=86400000".to_owned(),
+            false => "cleanup.policy=delete".to_owned(),
+        });
+    }
+    let shared = Shared::with_topics(cluster, topics);
+    let mut trial = Trial::start(&shared, scenario).context("at the start")?;
+    std::thread::scope(|scope| {
+        let _finish = Finish(&shared);
+        workloads::spawn(scope, &shared);
+        trial.play()
+    })?;
+    Ok(trial.messages)
+}
+
+impl<'a> Trial<'a> {
+    fn start(shared: &'a Shared, scenario: &'a Scenario) -> Result<Self> {
+        let (cluster, nodes) = (&shared.cluster, scenario.procedure.nodes);
+        let mut trial = Self {
+            shared,
+            cluster,
+            scenario,
+            files: BTreeMap::new(),
+            started: BTreeMap::new(),
+            stopped: BTreeSet::new(),
+            erased: BTreeSet::new(),
+            hidden: Vec::new(),
+            cluster_id: String::new(),
+            messages: Vec::new(),
+            patience: wait::SOON,
+        };
+        cluster.note(&scenario.to_string());
+        for node in 1..=MACHINES {
+            cluster.add(node)?;
+            trial.edit(node, lines(cluster::OPTIONS).chain(lines(TEST_OPTIONS)))?;
+            match (nodes, node) {
+                (1, 1) => trial.edit(node, lines(NODE_OPTIONS))?,
+                _ => trial.edit(node, standard_lines(node))?,
+            }
+        }
+        (1..=nodes).try_for_each(|node| trial.require(on(node, Act::Launch)))?;
+        (1..=nodes).try_for_each(|node| cluster.wait_until_ready(node))?;
+        trial.cluster_id = cluster.ensemble(1)?["cluster_id"].to_string();
+        (1..=nodes).try_for_each(|node| trial.wait_for(node, Condition::InSync))?;
+        for topic in &shared.topics {
+            let (name, configs) = (topic.name, topic.configs.join(" --config "));
+            let line =
+                format!("dohle topics create {name} --partitions {MACHINES} --config {configs}");
+            trial.command(1, &line)?;
+        }
+        Ok(trial)
+    }
+
+    fn play(&mut self) -> Result<()> {
+        let (procedure, slip) = (self.scenario.procedure, self.scenario.slip);
+        self.check_writes().context("before the slip")?;
+        let first_node = procedure.steps[0].machine;
+        if let Slip::Start(start) = slip {
+            self.prepare_start(first_node, start)?;
+        }
+        procedure
+            .setup
+            .iter()
+            .try_for_each(|step| self.require(*step))?;
+        if slip != Slip::None {
+            self.patience = PATIENCE;
+        }
+        match slip {
+            Slip::None => procedure
+                .steps
+                .iter()
+                .try_for_each(|step| self.require(*step))?,
+            Slip::Start(start) => self.start_wrongly(first_node, start)?,
+            _ => self.perform_steps()?,
+        }
+        self.patience = wait::SOON;
+        // No cluster stays available if the operator takes two of three nodes away, or its only node.
+        let is_available = match procedure.nodes {
+            1 => self.is_ready_or_exits(1)?,
+            _ => self.stopped.union(&self.erased).count() <= 1,
+        };
+        if is_available {
+            self.check_promises().context("after the slip")?;
+        }
+        self.check_naming()?;
+        if self.correct()? || !is_available {
+            self.check_promises().context("after the correction")?;
+        }
+        self.check_panics()
+    }
+
+    fn perform_steps(&mut self) -> Result<()> {
+        for (index, step) in self.scenario.steps().into_iter().enumerate() {
+            let outcome = match self.scenario.slip {
+                Slip::WhileDown(at, node) if at == index => self.perform_while_down(step, node)?,
+                _ => self.perform(step),
+            };
+            if let Err(error) = outcome {
+                self.cluster.note(&format!("the operator stops: {error:#}"));
+                self.messages
+                    .push(format!("{error:#}").replace('\n', " | "));
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// The inner result is that of the step.
+    fn perform_while_down(&mut self, step: Step, node: u16) -> Result<Result<()>> {
+        let is_whole = self.stopped.is_empty() && self.scenario.procedure.nodes > 1;
+        self.require(on(node, Act::Kill))?;
+        let outcome = self.perform(step);
+        if is_whole && self.stopped.len() == 1 {
+            self.check_quorum().context("while the node is down")?;
+            self.check_writes().context("while the node is down")?;
+        }
+        self.require(on(node, Act::Start))?;
+        Ok(outcome)
+    }
+
+    /// Undoes a wrong start, and starts the nodes that should be running. Returns whether there was anything to do.
+    fn correct(&mut self) -> Result<bool> {
+        let procedure = self.scenario.procedure;
+        if let Slip::Start(_) = self.scenario.slip {
+            self.require(on(procedure.steps[0].machine, Act::Stop))?;
+        }
+        for (hidden, original) in std::mem::take(&mut self.hidden) {
+            if original.is_dir() {
+                fs::remove_dir_all(&original)?;
+            }
+            fs::rename(hidden, original)?;
+        }
+        self.cluster.check()?;
+        let mut nodes = procedure.running_after(procedure.steps.len());
+        nodes.retain(|node| self.stopped.contains(node) || self.started.contains_key(node));
+        nodes.retain(|node| !self.cluster.is_running(*node));
+        for &node in &nodes {
+            self.launch(node, self.files[&node].clone())?;
+        }
+        Ok(!nodes.is_empty())
+    }
+
+    /// Performs a step that must succeed.
+    pub fn require(&mut self, step: Step) -> Result<()> {
+        let failed = |error| Violation::new("a correct step fails", format!("{step:?}: {error:#}"));
+        Ok(self.perform(step).map_err(failed)?)
+    }
+
+    fn perform(&mut self, step: Step) -> Result<()> {
+        let (cluster, node) = (self.cluster, step.machine);
+        cluster.note(&format!("{step:?}"));
+        cluster.check()?;
+        match step.act {
+            Act::Start | Act::Launch if cluster.is_running(node) => {
+                self.run(node, &binary::dohle()?, "dohle.toml")
+            }
+            Act::Launch => self.launch(node, self.files[&node].clone()),
+            Act::Start => {
+                self.launch(node, self.files[&node].clone())?;
+                // A node without a quorum is not ready, which does not stop the operator.
+                if !self.is_ready_or_exits(node)? && !cluster.is_running(node) {
+                    let log = log_tail(&cluster.with(node, |node| node.log()));
+                    bail!(
+                        "node {node} exits: {}",
+                        log.lines().last().unwrap_or_default()
+                    );
+                }
+                Ok(())
+            }
+            Act::Stop | Act::Kill => {
+                self.started.remove(&node);
+                self.stopped.insert(node);
+                let is_clean = step.act == Act::Stop;
+                cluster.stop(node, if is_clean { Signal::TERM } else { Signal::KILL })
+            }
+            Act::Restart => {
+                self.perform(on(node, Act::Stop))?;
+                self.perform(on(node, Act::Start))?;
+                self.wait(&format!("node {node} is in sync"), || {
+                    cluster.http_get(node, "/health/in-sync").is_ok()
+                })
+            }
+            Act::Edit(options) => self.edit(node, lines(options)),
+            Act::EraseDisks => {
+                self.erased.insert(node);
+                // A running node creates new files meanwhile.
+                self.wait("the disks are erased", || {
+                    cluster.with(node, |node| node.wipe()).is_ok()
+                })
+            }
+            Act::CopyFirstDisk => {
+                let disks = self.disks(node);
+                copy_dir(&disks.join("first"), &disks.join("third"))
+            }
+            Act::LoseAddress => {
+                let [taken, closed] = [node, 99].map(|slot| cluster.at(Port::Client, slot));
+                Ok(cluster.network.forward(node, taken, closed)?)
+            }
+            Act::Run(line) => self.command(node, &self.expand(line, step)?),
+            Act::Await(condition) => self.wait_for(node, condition),
+        }
+    }
+
+    pub fn launch(&mut self, node: u16, file: File) -> Result<()> {
+        let listener = file
+            .get("listeners")
+            .and_then(|all| all.split(',').next()?.strip_prefix("CLIENT://"));
+        lock(&self.shared.listeners).extend(listener.map(|address| (node, address.to_owned())));
+        let log = self
+            .cluster
+            .with(node, |node| node.configure(file).map(|()| node.log()))?;
+        self.started
+            .insert(node, fs::read(log).map_or(0, |log| log.len()));
+        self.stopped.remove(&node);
+        self.cluster.start(node)?;
+        // One slip may cost a node.
+        self.cluster.with(node, |node| node.may_exit = true);
+        Ok(())
+    }
+
+    pub fn is_ready(&self, node: u16) -> bool {
+        self.cluster.http_get(node, "/health/ready").is_ok()
+    }
+
+    /// Waits until the node is ready or has exited, and returns whether it is ready.
+    fn is_ready_or_exits(&self, node: u16) -> Result<bool> {
+        let _ = self.wait("the node is ready", || {
+            self.cluster.check().is_err() || !self.cluster.is_running(node) || self.is_ready(node)
+        });
+        self.cluster.check()?;
+        Ok(self.is_ready(node))
+    }
+
+    fn wait(&self, what: &str, condition: impl Fn() -> bool) -> Result<()> {
+        wait::until(what, self.patience, || {
+            let is_met = condition();
+            if !is_met {
+                std::thread::sleep(Duration::from_millis(150));
+            }
+            Ok(is_met.then_some(()))
+        })
+    }
+
+    fn wait_for(&self, node: u16, condition: Condition) -> Result<()> {
+        self.wait(
+            &format!("{condition:?} for node {node}"),
+            || match condition {
+                Condition::InSync => {
+                    self.is_ready(node) && self.survey().is_ok_and(|survey| survey.is_in_sync(node))
+                }
+                Condition::NoReplicas => {
+                    self.survey().is_ok_and(|survey| !survey.has_replicas(node))
+                }
+                Condition::SecondDiskIsEmpty => {
+                    partition_dirs(&self.disks(node).join("second")).is_empty()
+                }
+            },
+        )
+    }
+
+    pub fn disks(&self, node: u16) -> PathBuf {
+        self.cluster.with(node, |node| node.disks())
+    }
+
+    fn edit(
+        &mut self,
+        node: u16,
+        lines: impl Iterator<Item = (&'static str, &'static str)>,
+    ) -> Result<()> {
+        for (name, value) in lines {
+            let value = self.expand(value, on(node, Act::Start))?;
+            self.files
+                .entry(node)
+                .or_default()
+                .insert(name.to_owned(), value);
+        }
+        let file = self.files[&node].clone();
+        self.cluster.with(node, |node| node.configure(file))
+    }
+
+    /// Runs a command of the manual on a node's machine.
+    pub fn command(&self, machine: u16, line: &str) -> Result<()> {
+        let (program, arguments) = line.split_once(' ').context("no arguments")?;
+        let path = self.cluster.dir.join(program);
+        if !path.exists() {
+            std::os::unix::fs::symlink(fs::canonicalize(binary::dohle()?)?, &path)?;
+        }
+        let bootstrap = format!("--bootstrap-server {}", self.cluster.bootstrap().join(","));
+        let arguments = match program {
+            "dohle" if arguments.starts_with("drain") => format!("{arguments} --config dohle.toml"),
+            "dohle" | "kafka-cluster.sh" => format!("{arguments} {bootstrap}"),
+            _ => format!("{bootstrap} {arguments}"),
+        };
+        self.run(machine, &path, &arguments)
+    }
+
+    fn run(&self, machine: u16, program: &Path, arguments: &str) -> Result<()> {
+        let dir = self.cluster.with(machine, |node| node.dir.clone());
+        let output = node::run(program, &dir, arguments, self.patience)?;
+        let printed = output.text.split_once('\n').unwrap_or_default().1;
+        ensure!(output.succeeded, "`{arguments}` fails: {}", printed.trim());
+        Ok(())
+    }
+
+    /// Replaces the placeholders. Those that begin with `local` read the files of the step's machine.
+    pub fn expand(&self, template: &str, step: Step) -> Result<String> {
+        let Some((before, rest)) = template.split_once('{') else {
+            return Ok(template.to_owned());
+        };
+        let (name, after) = rest.split_once('}').context("a brace is missing")?;
+        let at = |port, slot| self.cluster.at(port, slot).to_string();
+        let voters = |third| {
+            let [first, second, third] = [1, 2, third].map(|slot| at(Port::Ensemble, slot));
+            format!("1@{first},2@{second},3@{third}")
+        };
+        let value = match name {
+            "id" => step.node.to_string(),
+            "disks" => self.disks(step.machine).display().to_string(),
+            "client" => at(Port::Client, step.node),
+            "other-client" => at(Port::Client, step.node + OTHER_PORT),
+            "http" => at(Port::Http, step.node),
+            "peer" => at(Port::Ensemble, step.node),
+            "voters" => voters(3),
+            "voters-with-3-moved" => voters(3 + OTHER_PORT),
+            "directory-id" => self.directory_id(step.node)?,
+            "local-directory-id" => self.directory_id(step.machine)?,
+            "local-controller-properties" => {
+                let text = "process.roles=controller\nnode.id={id}\nlog.dirs={disks}/first\ncontroller.listener.names=CONTROLLER\nlisteners=CONTROLLER://{peer}\n";
+                self.write("controller.properties", &self.expand(text, step)?)?
+            }
+            "local-move-plan" => self.write("move.json", &self.move_plan(step)?)?,
+            _ => bail!("unknown placeholder {name}"),
+        };
+        Ok(format!("{before}{value}{}", self.expand(after, step)?))
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<String> {
+        let path = self.cluster.dir.join(name);
+        fs::write(&path, text)?;
+        Ok(path.display().to_string())
+    }
+
+    fn directory_id(&self, node: u16) -> Result<String> {
+        let text = fs::read_to_string(self.disks(node).join("first/meta.properties"))?;
+        let id = text
+            .lines()
+            .find_map(|line| line.strip_prefix("directory.id="));
+        Ok(id.context("no directory id")?.to_owned())
+    }
+
+    /// Moves all replicas of the step's node to the first disk of the step's machine.
+    fn move_plan(&self, step: Step) -> Result<String> {
+        let first = self.expand("{disks}/first", step)?;
+        let partitions = self.cluster.client().metadata()?.partitions.clone();
+        let moves = partitions.iter().map(|((topic, index), state)| {
+            let dir = |node: &u16| if *node == step.node { &first } else { "any" };
+            let log_dirs: Vec<&str> = state.replicas.iter().map(dir).collect();
+            json!({"topic": topic, "partition": index, "replicas": state.replicas, "log_dirs": log_dirs})
+        });
+        Ok(json!({"version": 1, "partitions": Vec::from_iter(moves)}).to_string())
+    }
+}

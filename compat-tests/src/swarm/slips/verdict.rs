@@ -1,0 +1,365 @@
+//! Checks the promises after a slip: a quorum exists, partitions accept writes, no acknowledged record is lost, and every lasting effect is named.
+//!
+//! The test observes the effects by itself, from the processes, the metadata and the disks. Only then does it look for them in the messages.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use dohle_testkit::wait;
+use rand::{SeedableRng as _, rngs::StdRng};
+use serde_json::{Value, json};
+
+use super::scenario::Slip;
+use super::trial::Trial;
+use crate::ensemble::Nodes as _;
+use crate::spoken::{self, each, number};
+use crate::swarm::checks::{self, eventually};
+use crate::swarm::client::Metadata;
+use crate::swarm::model::Violation;
+use crate::swarm::now_ms;
+use crate::swarm::topics::{PLAIN, Topic};
+use crate::swarm::workloads::Producer;
+use crate::swarm::workloads::registers::request;
+
+/// How long the balancer gets to make a slip worse. It waits 15 s for the load report of an unreachable broker.
+const BALANCER_WAIT: Duration = Duration::from_secs(25);
+/// Three intervals of the retention check.
+const RETENTION_WAIT: Duration = Duration::from_millis(1500);
+
+/// A node that was started correctly and does not serve must report why it exits, or which of these states it is in.
+const REFUSALS: [&str; 6] = [
+    "dohle: ",
+    "the node stops",
+    "waiting to join",
+    "lost the quorum",
+    "unregistered",
+    "node.id",
+];
+
+/// The cluster's state, as a node with a quorum reports it.
+pub struct Survey {
+    ensemble: Value,
+    balance: Value,
+    metadata: Metadata,
+}
+
+fn ids<'a>(list: impl Iterator<Item = &'a Value>) -> BTreeSet<u16> {
+    list.map(|entry| number(&entry["id"]) as u16).collect()
+}
+
+impl Survey {
+    pub fn has_replicas(&self, node: u16) -> bool {
+        let mut partitions = self.metadata.partitions.values();
+        partitions.any(|state| state.replicas.contains(&node))
+    }
+
+    fn is_moving(&self) -> bool {
+        self.balance["moving"] != 0 || self.balance["partitions_to_come"] != 0
+    }
+
+    /// Whether `node` is a broker, and no partition is under-replicated or moving.
+    pub fn is_in_sync(&self, node: u16) -> bool {
+        self.metadata.brokers.contains_key(&node) && self.lagging().is_empty() && !self.is_moving()
+    }
+
+    /// The brokers that have a replica outside the ISR.
+    fn lagging(&self) -> BTreeSet<u16> {
+        let partitions = self.metadata.partitions.values();
+        let lagging = partitions.flat_map(|state| {
+            state
+                .replicas
+                .iter()
+                .filter(|node| !state.in_sync.contains(node))
+        });
+        lagging.copied().collect()
+    }
+
+    fn voters(&self) -> BTreeSet<u16> {
+        ids(each(&self.ensemble["quorum"]["members"]).filter(|member| member["voter"] == true))
+    }
+
+    /// Whether the balancer has nothing more to give to a running broker.
+    fn has_its_share(&self, node: u16) -> bool {
+        let draining =
+            ids(each(&self.balance["brokers"]).filter(|broker| broker["draining"] == true));
+        let partitions = self.metadata.partitions.values();
+        let mut preferred = partitions
+            .filter(|state| state.replicas.first() == Some(&node))
+            .peekable();
+        draining.contains(&node)
+            || preferred.peek().is_some()
+                && preferred.all(|state| state.leader == Some(node))
+                && !self.lagging().contains(&node)
+    }
+}
+
+/// A lasting effect of a slip.
+struct Effect {
+    description: String,
+    /// A message names the effect if it contains one of these.
+    words: Vec<String>,
+    /// A node that refuses to serve may name the effect itself. Otherwise, `dohle explain` must.
+    refusing_node: Option<u16>,
+}
+
+impl Effect {
+    fn new(description: String, words: &[&str]) -> Self {
+        Self {
+            description,
+            words: words.iter().map(|&word| word.to_owned()).collect(),
+            refusing_node: None,
+        }
+    }
+
+    fn of_node(node: u16, state: &str) -> Self {
+        let names = ["broker", "node", "voter"].map(|kind| format!("{kind} {node}"));
+        Self::new(
+            format!("node {node} {state}"),
+            &names.each_ref().map(String::as_str),
+        )
+    }
+}
+
+impl Trial<'_> {
+    pub(super) fn survey(&self) -> Result<Survey> {
+        let cluster = self.cluster;
+        for &node in self.started.keys() {
+            let Ok(ensemble) = cluster.ensemble(node) else {
+                continue;
+            };
+            if ensemble["role"] == "leader"
+                && ensemble["quorum"].is_object()
+                && self.is_own(node, &ensemble)
+            {
+                return Ok(Survey {
+                    ensemble,
+                    balance: serde_json::from_str(&cluster.http_get(node, "/balance")?)?,
+                    metadata: cluster.client().metadata()?.clone(),
+                });
+            }
+        }
+        bail!("no node is the active controller")
+    }
+
+    /// Whether the process on a node's machine has that node's id, and belongs to the trial's cluster.
+    fn is_own(&self, node: u16, ensemble: &Value) -> bool {
+        let cluster_id = ensemble["cluster_id"].to_string();
+        ensemble["node"] == node && cluster_id == self.cluster_id
+    }
+
+    fn serves(&self, node: u16, survey: &Survey) -> bool {
+        self.is_ready(node)
+            && self
+                .cluster
+                .ensemble(node)
+                .is_ok_and(|ensemble| self.is_own(node, &ensemble))
+            && survey.metadata.brokers.contains_key(&node)
+    }
+
+    pub(super) fn check_promises(&self) -> Result<()> {
+        self.let_cluster_react()?;
+        self.cluster.note("checks");
+        self.check_quorum()?;
+        self.check_writes()?;
+        checks::safety(self.shared, &mut self.cluster.client())
+    }
+
+    /// Waits until every running node has its share of the partitions, and has applied its retention. The cluster may withhold a share.
+    fn let_cluster_react(&self) -> Result<()> {
+        let (deadline, mut settled_at) = (Instant::now() + BALANCER_WAIT, None);
+        while Instant::now() < deadline
+            && settled_at.is_none_or(|at: Instant| at.elapsed() < RETENTION_WAIT)
+        {
+            self.cluster.check()?;
+            self.shared.check()?;
+            let is_settled = self.survey().is_ok_and(|survey| {
+                let mut running = self
+                    .started
+                    .keys()
+                    .filter(|node| self.cluster.is_running(**node));
+                !survey.is_moving()
+                    && running.all(|&node| self.serves(node, &survey) && survey.has_its_share(node))
+            });
+            settled_at = is_settled.then(|| settled_at.unwrap_or_else(Instant::now));
+            std::thread::sleep(Duration::from_millis(500));
+        }
+        Ok(())
+    }
+
+    /// The cluster must commit a change of its metadata.
+    pub(super) fn check_quorum(&self) -> Result<()> {
+        let mut client = self.cluster.client();
+        eventually(self.shared, "no quorum", || {
+            client.refresh();
+            let bytes = (2_000_000 + now_ms() % 1_000_000).to_string();
+            let configs =
+                json!([{"name": "max.message.bytes", "config_operation": 0, "value": bytes}]);
+            let fields = json!({"resources": [{"resource_type": 2, "resource_name": PLAIN, "configs": configs}]});
+            request(&client.any_broker()?, "IncrementalAlterConfigs", 1, &fields).map(drop)
+        })
+    }
+
+    /// Every partition must acknowledge a write with `acks=all`. A topic with one replica may lack a leader instead.
+    pub(super) fn check_writes(&self) -> Result<()> {
+        let (shared, mut client) = (self.shared, self.cluster.client());
+        let mut random = StdRng::seed_from_u64(self.cluster.plan.seed);
+        eventually(shared, "a partition rejects writes", || {
+            client.refresh();
+            let mut producer = Producer::init(shared, &mut client, None)?;
+            for place in shared.topics.iter().flat_map(Topic::places) {
+                let batch = producer.batch(shared, place, None, &mut random)?;
+                producer
+                    .send(shared, &mut client, &batch)
+                    .with_context(|| format!("{place:?}"))?;
+            }
+            if let Ok(leader) = client.leader(("single", 0)) {
+                let fields = spoken::produce("single", -1, &spoken::values("record", 1));
+                request(&leader, "Produce", 9, &fields)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// The node that was started wrongly, the words that name the slip, and whether the slip matters while that node serves.
+    fn wrong_start(&self) -> Option<(u16, Vec<&'static str>, bool)> {
+        match self.scenario.slip {
+            Slip::Start(start) => {
+                let node = self.scenario.procedure.steps[0].machine;
+                Some((node, start.words(), start.lasts(node)))
+            }
+            Slip::StartAfterRemoval(node) => Some((node, vec!["removed", "unregistered"], true)),
+            _ => None,
+        }
+    }
+
+    fn effects(&self) -> Vec<Effect> {
+        let (survey, mut effects) = (self.survey().ok(), Vec::new());
+        let serves = |node| {
+            survey
+                .as_ref()
+                .is_some_and(|survey| self.serves(node, survey))
+        };
+        for &node in self.started.keys() {
+            let wrong_start = self.wrong_start().filter(|start| start.0 == node);
+            if !serves(node) {
+                let words = wrong_start.map_or(REFUSALS.to_vec(), |start| start.1);
+                effects.push(Effect {
+                    refusing_node: Some(node),
+                    ..Effect::new(format!("node {node} does not serve"), &words)
+                });
+            } else if let Some((_, words, true)) = wrong_start {
+                effects.push(Effect::new(
+                    format!("node {node} serves after a wrong start"),
+                    &words,
+                ));
+            }
+            let has_strays = ["first", "second"].iter().any(|volume| {
+                let entries = fs::read_dir(self.disks(node).join(volume))
+                    .into_iter()
+                    .flatten()
+                    .flatten();
+                entries
+                    .into_iter()
+                    .any(|entry| entry.file_name().to_string_lossy().ends_with("-stray"))
+            });
+            if has_strays && serves(node) {
+                effects.push(Effect::new(
+                    format!("node {node} keeps stray logs"),
+                    &["stray"],
+                ));
+            }
+        }
+        let Some(survey) = &survey else {
+            return effects;
+        };
+        let (voters, lagging) = (survey.voters(), survey.lagging());
+        for node in voters.union(&lagging).copied() {
+            if !serves(node) {
+                effects.push(Effect::of_node(node, "is missing"));
+            } else if lagging.contains(&node) {
+                effects.push(Effect::of_node(node, "has replicas that are out of sync"));
+            }
+        }
+        if voters != [1, 2, 3].into() && survey.metadata.brokers.len() > 1 {
+            effects.push(Effect::new(
+                format!("the voters are {voters:?}"),
+                &["voter"],
+            ));
+        }
+        effects
+    }
+
+    /// The warnings and errors of a node since its start.
+    fn complaints(&self, node: u16) -> Result<Vec<String>> {
+        let log = fs::read(self.cluster.with(node, |node| node.log()))?;
+        let log = String::from_utf8_lossy(&log[self.started[&node]..]);
+        let is_complaint = |line: &&str| {
+            line.starts_with("dohle: ") || line.contains(" WARN ") || line.contains(" ERROR ")
+        };
+        Ok(log
+            .lines()
+            .filter(is_complaint)
+            .map(str::to_owned)
+            .collect())
+    }
+
+    fn findings(&self) -> Result<Vec<String>> {
+        let bootstrap = self.cluster.bootstrap().join(",");
+        let output = self
+            .cluster
+            .client_command(&bootstrap, "explain --json", wait::SOON)?;
+        Ok(checks::findings(&output.text)
+            .iter()
+            .map(Value::to_string)
+            .collect())
+    }
+
+    /// Waits until each effect is named or has ended.
+    pub(super) fn check_naming(&mut self) -> Result<()> {
+        let names = eventually(self.shared, "the slip is not named", || {
+            let (effects, mut names) = (self.effects(), Vec::new());
+            let findings = match effects.is_empty() {
+                true => Vec::new(),
+                false => self.findings()?,
+            };
+            for effect in effects {
+                let complaints = effect
+                    .refusing_node
+                    .map(|node| self.complaints(node))
+                    .transpose()?
+                    .unwrap_or_default();
+                let mut messages = complaints.iter().rev().chain(&findings);
+                let Some(name) =
+                    messages.find(|message| effect.words.iter().any(|word| message.contains(word)))
+                else {
+                    std::thread::sleep(Duration::from_secs(1));
+                    let last = complaints.last();
+                    bail!(
+                        "{}, but no message contains any of {:?}. Last complaint: {last:?}. Findings: {findings:?}",
+                        effect.description,
+                        effect.words
+                    );
+                };
+                names.push(format!("{}: {name:.250}", effect.description));
+            }
+            Ok(names)
+        })?;
+        self.messages.extend(names);
+        Ok(())
+    }
+
+    pub(super) fn check_panics(&self) -> Result<()> {
+        for &node in self.files.keys() {
+            let log =
+                fs::read_to_string(self.cluster.with(node, |node| node.log())).unwrap_or_default();
+            let panic = log.lines().find(|line| line.contains("panicked"));
+            ensure!(
+                panic.is_none(),
+                Violation::new("node panicked", format!("node {node}: {panic:?}"))
+            );
+        }
+        Ok(())
+    }
+}
