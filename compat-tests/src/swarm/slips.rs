@@ -15,7 +15,7 @@ use std::fs;
 use std::sync::Mutex;
 use std::time::Instant;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, anyhow, ensure};
 use rand::seq::SliceRandom as _;
 use rand::{SeedableRng as _, rngs::StdRng};
 use serde::Serialize;
@@ -23,53 +23,24 @@ use serde::Serialize;
 pub use self::scenario::Scenario;
 use super::campaign::Options;
 use super::lock;
-use super::model::Violation;
 use crate::paths;
-
-/// The scenarios that may still fail, each with the kind of its violation and the reason. Any other violation fails them too.
-const KNOWN_FAILURES: &[(&str, &str, &str)] = &[(
-    "add-broker/without-ensemble.voters",
-    "the slip is not named",
-    "a new node without voters bootstraps a cluster of its own, as a single node does, and the intended cluster never hears of it",
-)];
 
 #[derive(Debug, Default, Serialize)]
 pub struct Summary {
     pub runs: usize,
-    pub known_failures: Vec<String>,
     pub failures: Vec<String>,
 }
 
-/// How a scenario has ended, if it has not failed.
-pub enum Outcome {
-    /// The errors and findings that the operator has seen.
-    Passed(Vec<String>),
-    /// The reason from `KNOWN_FAILURES`.
-    KnownFailure(&'static str),
-}
-
-/// Runs one scenario. Its directory is deleted unless it fails.
-pub fn run(scenario: &Scenario, seed: u64) -> Result<Outcome> {
+/// Runs one scenario, and returns the errors and findings that the operator has seen. Its directory is deleted unless it fails.
+pub fn run(scenario: &Scenario, seed: u64) -> Result<Vec<String>> {
     // The checks search messages for words, and messages contain paths. The directory is therefore not named after the slip.
     let dir = paths::work_dir().join("run").join(paths::unique("slip"));
-    let outcome = match trial::run(scenario, seed, &dir) {
-        Ok(messages) => Outcome::Passed(messages),
-        Err(error) => {
-            let kind = error.downcast_ref::<Violation>().map(|found| found.kind);
-            let known = KNOWN_FAILURES
-                .iter()
-                .find(|known| known.0 == scenario.to_string() && Some(known.1) == kind);
-            match known {
-                Some((.., reason)) => Outcome::KnownFailure(reason),
-                None => bail!(
-                    "{error:#}\n  files: {}\n  repeat with: --slips {scenario} --seed {seed}",
-                    dir.display()
-                ),
-            }
-        }
-    };
+    let messages = trial::run(scenario, seed, &dir).map_err(|error| {
+        let dir = dir.display();
+        anyhow!("{error:#}\n  files: {dir}\n  repeat with: --slips {scenario} --seed {seed}")
+    })?;
     let _ = fs::remove_dir_all(dir);
-    Ok(outcome)
+    Ok(messages)
 }
 
 /// `names` is `all`, `random`, or a list of names, in which a name that ends with `/` selects a whole procedure.
@@ -115,15 +86,11 @@ pub fn run_all(names: &str, options: &Options) -> Result<Summary> {
             let (mut summary, time) = (lock(&summary), started.elapsed());
             summary.runs += 1;
             match outcome {
-                Ok(Outcome::Passed(messages)) => {
+                Ok(messages) => {
                     eprintln!("{scenario} passed in {time:.0?}");
                     for message in messages {
                         eprintln!("    {message:.600}");
                     }
-                }
-                Ok(Outcome::KnownFailure(reason)) => {
-                    eprintln!("{scenario} is a known failure: {reason}");
-                    summary.known_failures.push(scenario.to_string());
                 }
                 Err(error) => {
                     eprintln!("FAILED {scenario} in {time:.0?}: {error:#}");

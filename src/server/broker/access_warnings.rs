@@ -24,7 +24,7 @@ pub fn startup_warnings(config: &BrokerConfig) -> Vec<String> {
     let mut warnings = config::warnings(config);
     warnings.extend(localhost_warning(config));
     warnings.extend(unreachable_host_warning(config));
-    warnings.extend(without_zookeeper(config));
+    warnings.extend(without_voters(config));
     warnings.extend(without_authorizer(config));
     warnings.extend(super_users_of_no_certificate(config));
     warnings.extend(console_password_warning(config));
@@ -114,16 +114,22 @@ fn unreachable_host_warning(config: &BrokerConfig) -> Option<String> {
     })
 }
 
-/// Warns if `zookeeper.connect` is set but no ensemble is configured. Brokers that used to find each other through ZooKeeper would each bootstrap
-/// their own cluster.
-fn without_zookeeper(config: &BrokerConfig) -> Option<String> {
+/// Warns if the options suggest a cluster, but name no voter. Each such node would bootstrap a cluster of its own.
+fn without_voters(config: &BrokerConfig) -> Option<String> {
     let mut ignored = config.without_effect().iter();
-    let expects_it = ignored.any(|option| option.name == "zookeeper.connect");
+    let has_secret = config.ensemble_secret.is_some() || config.ensemble_secret_file.is_some();
+    let warning = if ignored.any(|option| option.name == "zookeeper.connect") {
+        "zookeeper.connect: dohle does not use ZooKeeper, so this node will run as a single-node cluster. To form a \
+        multi-node cluster, set ensemble.voters on every node"
+    } else if has_secret && config.ensemble_listener.is_some() {
+        "ensemble.voters: is not set, so a node with an empty disk bootstraps a cluster of its own. To join an existing cluster, set this \
+        option before the first start"
+    } else {
+        return None;
+    };
     let is_alone =
         config.ensemble_voters.is_empty() && config.ensemble_bootstrap_servers.is_empty();
-    let warning = "zookeeper.connect: dohle does not use ZooKeeper, so this node will run as a single-node cluster. To form a \
-        multi-node cluster, set ensemble.voters on every node";
-    (expects_it && is_alone).then(|| warning.to_owned())
+    is_alone.then(|| warning.to_owned())
 }
 
 /// Warns about access options that have no effect without an authorizer.

@@ -81,7 +81,8 @@ async fn run_probe(node: &Node, probe: Probe) -> (Probe, Result<(), ProbeError>)
         let (image, config) = (node.metadata(), node.config());
         let broker = image.broker(probe.broker);
         let endpoint = broker.and_then(|broker| endpoint_for_brokers(broker, &config));
-        let address = endpoint.map_or_else(|| "(none)".to_owned(), address);
+        let missing = || "the inter-broker listener, which it lacks".to_owned();
+        let address = endpoint.map_or_else(missing, address);
         ProbeError { address, message }
     });
     (probe, result)

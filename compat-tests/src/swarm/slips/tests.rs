@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
+use super::Scenario;
 use super::procedures::{Act, PROCEDURES};
-use super::{KNOWN_FAILURES, Scenario};
 
 /// The sections with steps that have no procedure here, by reason.
 const OMITTED: &[(&str, &[(&str, &str)])] = &[
@@ -175,9 +175,6 @@ fn slips_have_unique_names_and_change_the_steps() {
     let (all, mut names) = (Scenario::all(), BTreeSet::new());
     for scenario in &all {
         assert!(names.insert(scenario.to_string()), "{scenario}");
-    }
-    for (name, ..) in KNOWN_FAILURES {
-        assert!(names.contains(*name), "{name} is not a slip");
     }
     let acts = |name: &str| {
         let scenario = all.iter().find(|scenario| scenario.to_string() == name);
