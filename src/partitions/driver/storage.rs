@@ -22,6 +22,5 @@ pub mod repairs;
 pub mod replica_mover;
 pub mod space_watch;
 pub mod storage_report;
-pub mod strays;
 pub(crate) mod upkeep;
 pub mod write_window;

@@ -1,11 +1,13 @@
 //! Decides whether a broker may delete a stray log by itself.
 //!
-//! It may if the topic id still exists, the partition has all its replicas in sync, and the leader's log continues the stray. A position is an epoch and an
+//! It may if the topic id still exists, the partition has all its replicas in sync, and the leader's intact log continues the stray. A position is an epoch and an
 //! offset, so the last condition fails for records that an unclean election has lost. It also fails for records that were never committed: the stray
 //! cannot tell these apart.
 
+use std::ops::Range;
+
 use crate::truncation_check::LogEnd;
-use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 use dohle_controller::MetadataImage;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,16 +40,26 @@ pub fn review(image: &MetadataImage, topic: TopicId, index: PartitionId) -> Revi
     }
 }
 
-/// Whether the leader has the records of a stray that ends at `stray`, or has deleted them by its topic's rules. `leaders` is its response to
-/// OffsetForLeaderEpoch for the stray's last epoch.
-pub fn is_continued(stray: LogEnd, leaders: LogEnd) -> bool {
-    stray.0 != LeaderEpoch::UNKNOWN && leaders.0 == stray.0 && leaders.1 >= stray.1
+/// Whether the leader has the records of a stray that ends at `stray`, or has deleted their offsets. `epochs` has the start of each of its epochs.
+///
+/// A compacted copy can lack an epoch whose records were superseded. That looks the same as an epoch that an unclean election has lost.
+pub fn is_continued(
+    stray: LogEnd,
+    epochs: &[(LeaderEpoch, Offset)],
+    committed: Range<Offset>,
+) -> bool {
+    let (epoch, end) = stray;
+    let (earlier, later) = epochs.split_at(epochs.partition_point(|(own, _)| *own <= epoch));
+    let next_start = later.first().map(|(_, start)| *start);
+    match earlier.last() {
+        Some((own, _)) => *own == epoch && end <= next_start.unwrap_or(end).min(committed.end),
+        None => epoch != LeaderEpoch::UNKNOWN && end <= committed.start,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dohle_base::types::Offset;
     use dohle_controller::testing::{cluster_of, partition_of};
 
     #[test]
@@ -73,15 +85,24 @@ mod tests {
 
     #[test]
     fn leader_must_reach_the_strays_end_in_the_same_epoch() {
-        let end = |(epoch, offset)| (LeaderEpoch(epoch), Offset(offset));
-        for (leaders, expected) in [
-            ((3, 10), true),
-            ((3, 11), true),
-            ((3, 9), false),
-            ((2, 50), false),
-            ((-1, -1), false),
+        let at = |(epoch, offset): &(i32, i64)| (LeaderEpoch(*epoch), Offset(*offset));
+        for (epochs, committed, expected) in [
+            (&[(3, 0)][..], 0..10, true),
+            (&[(3, 0), (4, 11)], 0..50, true),
+            (&[(3, 0)], 0..9, false),
+            (&[(3, 0), (4, 9)], 0..50, false),
+            (&[(2, 0), (4, 20)], 0..50, false),
+            (&[(4, 10)], 10..50, true),
+            (&[(4, 10)], 0..50, false),
+            (&[], 0..0, false),
         ] {
-            assert_eq!(is_continued(end((3, 10)), end(leaders)), expected);
+            let epochs = Vec::from_iter(epochs.iter().map(at));
+            let committed = Offset(committed.start)..Offset(committed.end);
+            assert_eq!(
+                is_continued(at(&(3, 10)), &epochs, committed),
+                expected,
+                "{epochs:?}"
+            );
         }
     }
 }

@@ -17,8 +17,8 @@ use dohle_node::ensemble::{balancer, cluster_events};
 use dohle_node::hooks::Hooks;
 use dohle_node::links::Links;
 use dohle_node::monitoring::{rates, slow_replicas};
-use dohle_node::{follower_probes, peer_clocks};
-use dohle_partition_driver::storage::{directory_reports, strays};
+use dohle_node::{follower_probes, peer_clocks, strays};
+use dohle_partition_driver::storage::directory_reports;
 use dohle_partition_driver::{handover, isolation, isr_sender};
 use dohle_service::{Context, Service, Services, Stop, Task};
 
@@ -82,9 +82,7 @@ pub(crate) fn list(
         Arc::new(Task("directory-reports", |node, stop| {
             directory_reports::run(node.replicas.clone(), stop)
         })),
-        Arc::new(Task("strays", |node, stop| {
-            strays::run(node.replicas.clone(), stop)
-        })),
+        Arc::new(Strays),
         Arc::new(Task("registration", registration::keep)),
         Arc::new(Task("capacity-reports", crate::capacity::keep_reported)),
         Arc::new(Vetting::default()),
@@ -139,6 +137,18 @@ impl Service for SlowReplicas {
     fn start(&self, context: &Context) -> io::Result<Stop> {
         slow_replicas::warn_if_default_is_unused(&context.node);
         Task("follower-probes", follower_probes::run).start(context)
+    }
+}
+
+struct Strays;
+
+impl Service for Strays {
+    fn hooks(&self, _config: &BrokerConfig, hooks: &mut Hooks) {
+        strays::register_handler(hooks);
+    }
+
+    fn start(&self, context: &Context) -> io::Result<Stop> {
+        Task("strays", strays::run).start(context)
     }
 }
 

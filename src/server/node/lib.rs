@@ -13,6 +13,7 @@ pub mod peer_clocks;
 pub mod peer_requests;
 pub mod reachability;
 mod released;
+pub mod strays;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod testing;
 pub mod topic_lists;

@@ -19,6 +19,7 @@ use dohle_log::cleaner::CleanError;
 use dohle_log::integrity::{DamagedRange, ReplicaSource, Rewritten, Skip, Skipped};
 use dohle_log::{LogManager, PartitionLog, ReadError};
 use dohle_partition_logic::repair::{FollowerAlert, Repair, RepairActions, RepairStatus};
+use dohle_partition_logic::stray_check::is_continued;
 
 /// The most ranges that are logged when damage is found.
 const LOGGED_RANGES: usize = 8;
@@ -168,6 +169,24 @@ impl Partition {
     pub fn forget_eligibility(&self) {
         self.state.lock().assignment.membership =
             dohle_partition_logic::assignment::Membership::OutOfSync;
+    }
+
+    /// Whether this leader's log makes a stray redundant. `None` while the log is damaged or uncertain, or has another leader epoch.
+    pub fn continues_stray(
+        &self,
+        leader_epoch: LeaderEpoch,
+        stray: (LeaderEpoch, Offset),
+    ) -> Option<bool> {
+        let mut state = self.state.lock();
+        self.note_damage(&mut state);
+        let is_certain = state.leading_epoch() == Ok(leader_epoch)
+            && state.usable().and(state.check_settled()).is_ok()
+            && !state.is_log_end_unconfirmed()
+            && state.health.damage.is_none();
+        let committed = state.log.log_start_offset()..state.high_watermark;
+        let is_decided = state.log.log_end_offset() < stray.1 || committed.end >= stray.1;
+        (is_certain && is_decided)
+            .then(|| is_continued(stray, state.log().leader_epochs().entries(), committed))
     }
 
     pub fn damage_report(&self) -> Option<DamageReport> {

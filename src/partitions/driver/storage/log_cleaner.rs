@@ -221,8 +221,8 @@ impl LogCleaner {
             return false;
         };
         plan.keep_tombstones_longer(now.deadline_margin_ms());
-        // Delete horizons are permanent, so a witness that is far ahead sets none.
-        if now.deletion == TimestampMs::NONE || now.lag_ms > SETTLE_MS {
+        // Delete horizons are permanent, so none is set while the clocks are far apart.
+        if now.deletion == TimestampMs::NONE || now.deadline_margin_ms() > SETTLE_MS {
             plan.suspend_expiry();
         }
         let run = Run {

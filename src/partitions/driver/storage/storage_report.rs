@@ -2,13 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use super::strays::review_stray;
 use crate::Replicas;
+use dohle_controller::MetadataImage;
 use dohle_explain::storage::{Report, StrayGroup, StrayReason};
 use dohle_log::Stray;
-use dohle_partition_logic::stray_check::Review;
+use dohle_partition_logic::stray_check::{Review, review};
 
 const MAX_EXAMPLES: usize = 5;
+
+/// `None` for a stray that is left to the operator, whatever the metadata says.
+pub fn review_stray(image: &MetadataImage, stray: &Stray) -> Option<Review> {
+    let topic = stray.topic_id.filter(|_| !stray.is_kept)?;
+    Some(review(image, topic, stray.name.partition))
+}
 
 /// Names only the topics for which `is_visible` returns true.
 pub fn report(replicas: &Replicas, is_visible: &dyn Fn(&str) -> bool) -> Report {

@@ -61,7 +61,7 @@ impl World {
             Some(Mutation::KeepForever) => false,
             Some(Mutation::CompareOnlyOffsets) => log_end >= end.1,
             Some(Mutation::CompareOnlyEpochs) => leaders.0 == end.0,
-            _ => is_continued(end, leaders),
+            _ => is_continued(end, epochs.entries(), Offset::ZERO..log_end),
         }
     }
 }

@@ -16,7 +16,7 @@ use super::checkpoints::{LoadedCheckpoints, fingerprint};
 use super::folders::{Named, log_of, named};
 use super::losses::Loss;
 use super::{Opening, ReplicaStore};
-use crate::directory::checkpoint::CLEAN_SHUTDOWN;
+use crate::directory::checkpoint::{CLEAN_SHUTDOWN, read_intact_metadata};
 use crate::directory::journal;
 use crate::directory::journal_check::{self, JournalFault};
 use crate::directory::journal_replay::JournalContents;
@@ -27,6 +27,7 @@ use dohle_base::disk::is_process_limit;
 use dohle_base::types::{Offset, TopicId, TopicPartition};
 
 pub const ACCEPT_LOSS: &str = "accept-lost-records";
+const MAX_NAMED: usize = 20;
 
 /// The cause of an `OpenError::Io`, whose path names the file.
 #[derive(Debug, thiserror::Error)]
@@ -46,10 +47,10 @@ pub enum MissingFile {
     LinkTarget,
     #[error(
         "the partition directory is missing or has no segments, but it had acknowledged records, and the partition has no other replica. Mount its volume or put \
-         the files back, and start the node again. To restart the partition with an empty log, create the empty file {} and start the node",
+         the files back, and start the node again. To restart every such partition ({names}) with an empty log, create the empty file {} and start the node",
         .accept.display()
     )]
-    OnlyReplica { accept: PathBuf },
+    OnlyReplica { names: String, accept: PathBuf },
 }
 
 /// A partition whose only replica is on this broker.
@@ -189,7 +190,15 @@ impl ReplicaStore {
         let path = self.path().join(first.name.to_string());
         let accept = self.path().join(ACCEPT_LOSS);
         if !self.storage.exists(&accept) {
-            return Err(MissingFile::OnlyReplica { accept }.at(&path));
+            let named = missing
+                .iter()
+                .take(MAX_NAMED)
+                .map(|replica| replica.name.to_string());
+            let mut names = Vec::from_iter(named).join(", ");
+            if missing.len() > MAX_NAMED {
+                names = format!("{names}, and {} more", missing.len() - MAX_NAMED);
+            }
+            return Err(MissingFile::OnlyReplica { names, accept }.at(&path));
         }
         dohle_base::error!(dir = %path.display(), count = missing.len(), "starting without lost partition directories; their partitions restart with empty logs");
         self.lost_partition.get_or_init(|| path);
@@ -202,16 +211,25 @@ impl ReplicaStore {
             replicas.clear();
             return Ok(());
         }
-        let mut absent: HashSet<_> = replicas.iter().map(|log| log.name.clone()).collect();
+        let mut absent: HashMap<_, _> = replicas
+            .iter()
+            .map(|log| (log.name.clone(), log.topic_id))
+            .collect();
         for entry in self.storage.list(self.path())? {
-            if let Some(name) = log_of(&entry.name).filter(|name| absent.contains(name))
+            let folder = self.path().join(&entry.name);
+            if let Some(name) = log_of(&entry.name).filter(|name| absent.contains_key(name))
                 && entry.is_dir
-                && self.has_segments(&self.path().join(&entry.name))?
+                && self.has_segments(&folder)?
             {
-                absent.remove(&name);
+                // A stray may belong to an earlier topic of the same name.
+                let owner = read_intact_metadata(&*self.storage, &folder).ok().flatten();
+                let id = owner.map(|owner| owner.topic_id).filter(|id| !id.is_zero());
+                if id.is_none() || id.as_ref() == absent.get(&name) {
+                    absent.remove(&name);
+                }
             }
         }
-        replicas.retain(|replica| absent.contains(&replica.name));
+        replicas.retain(|replica| absent.contains_key(&replica.name));
         Ok(())
     }
 

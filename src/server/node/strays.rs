@@ -6,20 +6,22 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use uuid::Uuid;
 
-use crate::Replicas;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset};
+use crate::Node;
+use crate::hooks::Hooks;
+use crate::peer_requests::{self, PeerHandler, PeerRequest, PeerResponse};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 use dohle_controller::MetadataImage;
 use dohle_host::log_limit::LogLimit;
 use dohle_host::task::spawn_blocking;
 use dohle_log::{LogManager, ReplicaStore, Stray};
-use dohle_partition_logic::stray_check::{Review, is_continued, review};
+use dohle_partition_driver::storage::storage_report::review_stray;
+use dohle_partition_logic::stray_check::Review;
 use dohle_partition_logic::truncation_check::LogEnd;
-use dohle_protocol::messages::offset_for_leader_epoch_request::{
-    OffsetForLeaderPartition, OffsetForLeaderTopic,
-};
-use dohle_protocol::messages::{BrokerId, OffsetForLeaderEpochRequest, StrBytes, TopicName};
 
 const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
 /// The strays that one review reads from the disk. A shutdown waits for these reads.
@@ -35,23 +37,71 @@ struct Candidate {
     leader_epoch: LeaderEpoch,
 }
 
-pub async fn run(replicas: Arc<Replicas>, mut shutdown: watch::Receiver<bool>) {
+#[derive(Serialize, Deserialize)]
+struct StrayEnd {
+    topic: [u8; 16],
+    partition: i32,
+    leader_epoch: i32,
+    last_epoch: i32,
+    end_offset: i64,
+}
+
+/// The response has `Partition::continues_stray` for each stray. OffsetForLeaderEpoch would show neither damage nor a missing epoch.
+#[derive(Serialize, Deserialize)]
+struct CompareStrays(Vec<StrayEnd>);
+
+impl PeerRequest for CompareStrays {
+    const NAME: &'static str = "replication.strays";
+    type Response = Vec<Option<bool>>;
+}
+
+struct Comparer;
+
+impl PeerHandler for Comparer {
+    type Request = CompareStrays;
+
+    fn handle(
+        self: Arc<Self>,
+        node: Arc<Node>,
+        request: CompareStrays,
+    ) -> BoxFuture<'static, PeerResponse<Vec<Option<bool>>>> {
+        let compare = move |stray: &StrayEnd| {
+            let topic = TopicId(Uuid::from_bytes(stray.topic));
+            let partition = node
+                .partitions
+                .by_id(topic, PartitionId(stray.partition))
+                .ok()?;
+            let end = (LeaderEpoch(stray.last_epoch), Offset(stray.end_offset));
+            partition.continues_stray(LeaderEpoch(stray.leader_epoch), end)
+        };
+        Box::pin(async move {
+            let verdicts = spawn_blocking(move || Vec::from_iter(request.0.iter().map(compare)));
+            verdicts.await.unwrap_or_default().into()
+        })
+    }
+}
+
+pub fn register_handler(hooks: &mut Hooks) {
+    hooks.on_peer_request(Arc::new(Comparer));
+}
+
+pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     let reviewing = async {
         let mut ends = Ends::new();
         loop {
             tokio::time::sleep(REVIEW_INTERVAL).await;
-            let logs = Arc::clone(replicas.partitions.logs());
+            let logs = Arc::clone(node.partitions.logs());
             if logs.dirs().iter().all(|dir| dir.stray_count() == 0) {
                 continue;
             }
-            let image = replicas.cluster.metadata();
+            let image = node.metadata();
             let found = spawn_blocking(move || find_candidates(&logs, &image, &ends));
             let by_leader = found.await.unwrap_or_default();
             let all = by_leader.values().flatten();
             ends = all.map(|one| (one.stray.path.clone(), one.end)).collect();
             for (leader, candidates) in by_leader {
                 for some in candidates.chunks(MAX_STRAYS_PER_REQUEST) {
-                    compare(&replicas, leader, some).await;
+                    compare(&node, leader, some).await;
                 }
             }
         }
@@ -61,12 +111,6 @@ pub async fn run(replicas: Arc<Replicas>, mut shutdown: watch::Receiver<bool>) {
         // A dropped sender also means shutdown.
         _ = shutdown.wait_for(|stopping| *stopping) => {}
     }
-}
-
-/// `None` for a stray that is left to the operator, whatever the metadata says.
-pub(super) fn review_stray(image: &MetadataImage, stray: &Stray) -> Option<Review> {
-    let topic = stray.topic_id.filter(|_| !stray.is_kept)?;
-    Some(review(image, topic, stray.name.partition))
 }
 
 fn warn_of(store: &ReplicaStore, error: &io::Error) {
@@ -113,41 +157,27 @@ fn find_candidates(
     by_leader
 }
 
-/// Skips the strays for which the leader returns an error.
-async fn compare(replicas: &Replicas, leader: NodeId, candidates: &[Candidate]) {
-    let topics = candidates.iter().map(|candidate| {
-        let name = &candidate.stray.name;
-        let partition = OffsetForLeaderPartition::default()
-            .with_partition(name.partition.0)
-            .with_current_leader_epoch(candidate.leader_epoch.0)
-            .with_leader_epoch(candidate.end.0.0);
-        OffsetForLeaderTopic::default()
-            .with_topic(TopicName(StrBytes::from_string(name.topic.to_string())))
-            .with_partitions(vec![partition])
+/// Skips the strays about which the leader is not certain. A leader of release 0.5 does not know the request.
+async fn compare(node: &Node, leader: NodeId, candidates: &[Candidate]) {
+    let ends = candidates.iter().map(|candidate| StrayEnd {
+        topic: candidate.stray.topic_id.unwrap_or_default().0.into_bytes(),
+        partition: candidate.stray.name.partition.0,
+        leader_epoch: candidate.leader_epoch.0,
+        last_epoch: candidate.end.0.0,
+        end_offset: candidate.end.1.0,
     });
-    let request = OffsetForLeaderEpochRequest::default()
-        .with_replica_id(BrokerId(replicas.cluster.id.0))
-        .with_topics(topics.collect());
-    let Ok(response) = replicas.cluster.call_broker(leader, &request).await else {
+    let request = CompareStrays(ends.collect());
+    let Ok(response) = peer_requests::send(node, leader, &request).await else {
         return;
     };
-    let (image, mut verdicts) = (replicas.cluster.metadata(), Vec::new());
-    for (candidate, topic) in candidates.iter().zip(response.topics) {
-        let Candidate { stray, end, .. } = candidate;
-        // The request has only the topic's name, so the metadata must still give that name to the stray's id.
-        let is_current = review_stray(&image, stray)
-            == Some(Review::Compare(leader, candidate.leader_epoch))
-            && image.topic_id(topic.topic.as_str()) == stray.topic_id;
-        if let [found] = &topic.partitions[..]
-            && found.error_code == 0
-            && found.partition == stray.name.partition.0
-            && is_current
-        {
-            let leaders = (LeaderEpoch(found.leader_epoch), Offset(found.end_offset));
-            verdicts.push((stray.clone(), is_continued(*end, leaders)));
+    let (image, mut verdicts) = (node.metadata(), Vec::new());
+    for (candidate, verdict) in candidates.iter().zip(response.value) {
+        let review = review_stray(&image, &candidate.stray);
+        if review == Some(Review::Compare(leader, candidate.leader_epoch)) {
+            verdicts.extend(verdict.map(|is_redundant| (candidate.stray.clone(), is_redundant)));
         }
     }
-    let logs = Arc::clone(replicas.partitions.logs());
+    let logs = Arc::clone(node.partitions.logs());
     let settled = spawn_blocking(move || {
         for (stray, is_redundant) in verdicts {
             if let Ok(store) = logs.store_of(&stray.path) {
