@@ -151,8 +151,12 @@ async fn log_objections(node: &Node) {
             }
             logged.insert(id, cause);
         }
-        for id in before.into_keys().filter(|id| image.is_proved(*id)) {
-            dohle_base::info!(broker = id.0, "broker is no longer suspect");
+        for id in before.into_keys().filter(|id| image.is_active(*id)) {
+            match image.is_suspect(id) {
+                // The broker has yet to be proved.
+                true => drop(logged.insert(id, String::new())),
+                false => dohle_base::info!(broker = id.0, "broker is no longer suspect"),
+            }
         }
         drop(image);
         sleep(REPORT_INTERVAL).await;
