@@ -5,6 +5,7 @@
 mod clients;
 mod clusters;
 mod fixture;
+mod lockout;
 mod page;
 mod temporary_node;
 mod topics;
@@ -23,6 +24,8 @@ const PROCEDURES: &[Named] = &[
     ("a_backup_of_a_node", clusters::node_backup),
     ("a_disk_and_a_majority", clusters::disk_and_majority),
     ("lost_metadata", clusters::lost_metadata),
+    ("a_config_that_locks_out", lockout::dynamic_config),
+    ("acls_that_lock_out", lockout::acls),
     ("a_deleted_topic", topics::deleted_topic),
     ("deleted_records", topics::deleted_records),
     ("a_short_retention", topics::short_retention),
@@ -60,6 +63,7 @@ const SECTIONS: &[(&str, usize, &[&str])] = &[
     ("Clients of a restored topic", 1, &["topic_restore::a_mirror_continues_or_is_explained", "recovery::a_deleted_topic", "recovery::deleted_records", "recovery::a_paused_consumer_rewinds", "recovery::consumers_of_a_loading_topic"]),
     ("A topic, through a temporary node", 6, &["recovery::a_temporary_node", "recovery::a_node_backup_as_source", "recovery::a_versioned_bucket"]),
     ("A topic's metadata", 2, &["recovery::strays_of_one_node", "recovery::strays_of_a_cluster"]),
+    ("A setting that locks you out", 2, &["recovery::a_config_that_locks_out", "recovery::acls_that_lock_out"]),
     ("The metadata", 4, &["recovery::lost_metadata", "metadata_recovery::a_flipped_bit_loses_nothing", "metadata_recovery::deleted_metadata_stops_the_node"]),
     ("A majority of the voters", 2, &["recovery::a_disk_and_a_majority"]),
     ("All nodes, with a node's backup", 2, &["recovery::a_backup_of_a_node", "manual::docs/backup"]),

@@ -7,7 +7,7 @@
 //! ALIVE     5 | the incarnation id of the challenge u128
 //! ```
 
-use std::net::IpAddr;
+use core::net::IpAddr;
 
 use bytes::{Buf, BufMut, BytesMut};
 use uuid::Uuid;

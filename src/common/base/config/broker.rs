@@ -106,7 +106,6 @@ impl BrokerConfig {
     }
 
     /// Changes only the effective value, so that the value is not reported as a stored one.
-    #[doc(hidden)]
     pub fn impose(&mut self, name: &str, text: &str) {
         if let Some(Err(error)) = self.set(name, text) {
             crate::warn!(%error, "ignoring an invalid value of other brokers");
