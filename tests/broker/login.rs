@@ -242,7 +242,11 @@ async fn the_key_in_the_metadata_lets_in_servers_of_earlier_releases_alone() {
         id: NodeId(2),
         incarnation: Uuid::from_u128(2),
         cluster_id: broker.node.metadata().cluster_id().to_owned(),
-        endpoints: vec![endpoint.clone()],
+        // With this broker's own port, its probe of the other broker would count as a rejected login.
+        endpoints: vec![BrokerEndpoint {
+            port: 1,
+            ..endpoint.clone()
+        }],
         rack: None,
         features: features::supported(),
         directories: vec![DirectoryId(Uuid::from_u128(200))],
