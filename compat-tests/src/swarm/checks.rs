@@ -420,8 +420,8 @@ pub fn findings(output: &str) -> Vec<Value> {
 }
 
 /// The causes of the findings. After an unclean election, they omit the reminder that the backup has the lost records, which stays for a day.
-/// They also omit the limits that leaked ids have reached, and what an outage leaves on a broker: the strays of deleted topics, and the notice that it
-/// has copied a compacted log again, which a crash before the log's first sync stamp is enough to cause.
+/// They also omit the limits that leaked ids have reached, and what an outage leaves on a broker: strays of deleted topics or with uncommitted
+/// records, and the notice that it has copied a compacted log again. The model, not the diagnosis, shows whether a committed record is lost.
 pub fn problems(shared: &Shared, output: &str) -> Vec<String> {
     let has_loss = shared.cluster.plan.includes(Action::UncleanElection);
     let has_leak = shared.has(Feature::LeakedIds) && shared.has(Feature::MemoryLimit);
@@ -430,10 +430,13 @@ pub fn problems(shared: &Shared, output: &str) -> Vec<String> {
         "new groups and transactional ids",
         "state fills the memory",
     ];
-    let is_of_deleted_topics = |evidence: String| evidence.contains("metadata lacks their topics");
+    let is_left_by_outage = |evidence: String| {
+        evidence.contains("metadata lacks their topics")
+            || evidence.contains("were never committed")
+    };
     findings(output)
         .iter()
-        .filter(|finding| !is_of_deleted_topics(finding["evidence"].to_string()))
+        .filter(|finding| !is_left_by_outage(finding["evidence"].to_string()))
         .filter_map(|finding| finding["cause"].as_str())
         .filter(|cause| !cause.contains("has started with old copies"))
         .filter(|cause| !(has_loss && cause.contains("the backup has records that were lost")))
