@@ -23,7 +23,7 @@ pub(super) enum Step {
     AwaitInSync,
 }
 
-/// What is wrong with a node when it starts.
+/// A mistake in how a node is started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Defect {
     /// The file has that machine's node id.
