@@ -70,6 +70,7 @@ struct Shared {
     parent: OnceLock<Supervisor>,
     failure: watch::Sender<Option<Failure>>,
     is_shutting_down: AtomicBool,
+    is_cancelling: AtomicBool,
     restarts: Mutex<BTreeMap<&'static str, u64>>,
 }
 
@@ -88,6 +89,13 @@ impl Supervisor {
     /// From now on, tasks may return. A panic is still a failure.
     pub fn begin_shutdown(&self) {
         self.root().is_shutting_down.store(true, Ordering::SeqCst);
+    }
+
+    /// Call this before the node's runtime shuts down. From then on, a panic is no failure: a task that returns from blocking work finds the
+    /// runtime's timers gone, and tokio panics in it.
+    pub fn begin_cancellation(&self) {
+        self.begin_shutdown();
+        self.root().is_cancelling.store(true, Ordering::SeqCst);
     }
 
     /// The first failure.
@@ -168,7 +176,9 @@ impl Supervisor {
     /// Like `until_done`, for the body of a thread.
     pub fn run_until_done<T>(&self, task: &'static str, work: impl FnOnce() -> T) -> T {
         catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
-            self.fail(task, Cause::Panicked(message_of(&panic)));
+            if !self.root().is_cancelling.load(Ordering::SeqCst) {
+                self.fail(task, Cause::Panicked(message_of(&panic)));
+            }
             resume_unwind(panic)
         })
     }

@@ -18,6 +18,7 @@ impl Broker {
         self.running.take_stop().kill();
         // Cancelling the tasks closes every client connection without a response.
         let handle = runtime.handle().clone();
+        self.node.supervisor().begin_cancellation();
         runtime.shutdown_timeout(BLOCKED_TASKS_TIMEOUT);
         handle.block_on(self.node.metadata.close());
     }

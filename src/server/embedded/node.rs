@@ -185,7 +185,9 @@ impl Node {
         self.pause = None;
         let stopping = thread::spawn(move || match shutdown {
             Shutdown::Clean => {
+                let supervisor = broker.readiness.supervisor().clone();
                 runtime.block_on(broker.stop());
+                supervisor.begin_cancellation();
                 runtime.shutdown_timeout(TIMEOUT);
             }
             Shutdown::Crash => broker.kill(runtime),

@@ -32,6 +32,34 @@ async fn a_panic_is_a_failure_even_during_shutdown() {
     }
 }
 
+#[test]
+fn a_task_that_outlives_its_runtime_is_no_failure() {
+    let supervisor = Supervisor::default();
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let runtime = builder.enable_time().build().unwrap();
+    let (blocked, is_blocked) = std::sync::mpsc::channel();
+    let (resume, resumed) = std::sync::mpsc::channel();
+    let task = runtime.spawn(supervisor.until_shutdown("a", async move {
+        tokio::task::block_in_place(move || {
+            blocked.send(()).unwrap();
+            resumed.recv().unwrap()
+        });
+        // The timers stop a moment after the shutdown begins.
+        loop {
+            futures_util::FutureExt::now_or_never(tokio::time::sleep(Duration::from_secs(1)));
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }));
+    is_blocked.recv().unwrap();
+    supervisor.begin_cancellation();
+    runtime.shutdown_background();
+    resume.send(()).unwrap();
+    while !task.is_finished() {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    assert_eq!(cause(&supervisor), None);
+}
+
 #[tokio::test]
 async fn only_an_endless_task_must_not_return_before_shutdown() {
     let supervisor = Supervisor::default();
