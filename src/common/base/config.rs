@@ -50,7 +50,7 @@ pub mod transport_options;
 mod value;
 mod value_warnings;
 
-pub use broker::{BrokerConfig, Origin};
+pub use broker::{BrokerConfig, Origin, impose};
 pub use core_options::BrokerOptions;
 pub use ensemble::{EnsembleVoter, HostPort, Password};
 pub use environment::{FOR_SCRIPTS as VARIABLES_OF_SCRIPTS, option_of as option_of_variable};

@@ -61,7 +61,7 @@ impl LiveConfig {
         self.shortfalls = self.shortfalls_in(image);
         let mut config = self.file.with_dynamic(&cluster, &node);
         for shortfall in &self.shortfalls {
-            config.impose(shortfall.option, &shortfall.applied);
+            dohle_base::config::impose(&mut config, shortfall.option, &shortfall.applied);
         }
         config
     }

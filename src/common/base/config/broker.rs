@@ -78,6 +78,13 @@ pub fn spec(name: &str) -> Option<&'static OptionSpec> {
     broker_options().iter().find(|spec| spec.name == name)
 }
 
+/// Changes only the effective value, so that the value is not reported as a stored one. Not a method, because `BrokerConfig` is in the public API.
+pub fn impose(config: &mut BrokerConfig, name: &str, text: &str) {
+    if let Some(Err(error)) = config.set(name, text) {
+        crate::warn!(%error, "ignoring an invalid value of other brokers");
+    }
+}
+
 impl BrokerConfig {
     /// The value of any broker option as text; `None` if it has no value.
     pub fn get(&self, name: &str) -> Option<String> {
@@ -103,13 +110,6 @@ impl BrokerConfig {
         Some(row.show(Some(text)).map(|_| {
             self.of_services.insert(row.spec.name, text.to_owned());
         }))
-    }
-
-    /// Changes only the effective value, so that the value is not reported as a stored one.
-    pub fn impose(&mut self, name: &str, text: &str) {
-        if let Some(Err(error)) = self.set(name, text) {
-            crate::warn!(%error, "ignoring an invalid value of other brokers");
-        }
     }
 
     /// Sets a static value, with or without a unit. A later origin overrides an earlier one. An empty value unsets an option that has no default.
