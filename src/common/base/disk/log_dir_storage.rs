@@ -9,7 +9,7 @@
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::os::fd::BorrowedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -306,9 +306,15 @@ impl Storage for LogDirStorage {
         })
     }
 
-    fn dangling_links(&self, dir: &Path) -> io::Result<Vec<String>> {
+    fn links(&self, dir: &Path) -> io::Result<Vec<super::storage::Link>> {
         self.watch(dir, "cannot list a directory", is_broken_disk, |s| {
-            self.with_room(|| s.dangling_links(dir))
+            self.with_room(|| s.links(dir))
+        })
+    }
+
+    fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
+        self.watch(path, "cannot resolve a path", is_broken_disk, |s| {
+            s.resolve(path)
         })
     }
 

@@ -45,6 +45,14 @@ pub struct DirEntry {
     pub len: u64,
 }
 
+/// A symbolic link.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Link {
+    pub name: String,
+    /// The resolved path, or `None` if the target is missing.
+    pub target: Option<PathBuf>,
+}
+
 /// A file system as a whole.
 pub trait FileSystem: Debug + Send + Sync {
     /// Syncs all files and directories, which is faster than syncing many files one by one. An error may concern an unrelated file, and may
@@ -67,9 +75,14 @@ pub trait Storage: Debug + Send + Sync {
         Ok((self.list(dir)?, None))
     }
 
-    /// The names of a directory's symbolic links whose targets are missing. Much faster than `list`.
-    fn dangling_links(&self, _dir: &Path) -> io::Result<Vec<String>> {
+    /// The symbolic links in a directory. Much faster than `list`.
+    fn links(&self, _dir: &Path) -> io::Result<Vec<Link>> {
         Ok(Vec::new())
+    }
+
+    /// The absolute path without symbolic links.
+    fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
+        Ok(path.to_owned())
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
@@ -358,15 +371,23 @@ impl Storage for RealStorage {
         Ok((entries, changed))
     }
 
-    fn dangling_links(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
+    fn links(&self, dir: &Path) -> io::Result<Vec<Link>> {
+        let mut links = Vec::new();
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
-            if entry.file_type().is_ok_and(|kind| kind.is_symlink()) && !entry.path().exists() {
-                names.extend(entry.file_name().into_string());
+            if entry.file_type().is_ok_and(|kind| kind.is_symlink())
+                && let Ok(name) = entry.file_name().into_string()
+            {
+                let target = fs::canonicalize(entry.path()).ok();
+                links.push(Link { name, target });
             }
         }
-        Ok(names)
+        links.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(links)
+    }
+
+    fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
+        fs::canonicalize(path)
     }
 
     fn link_or_copy(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -8,6 +8,7 @@
 //! If the files are gone for good, the operator creates `accept-lost-records`, which the next start deletes. Without its journal, every log may have lost records.
 
 use std::collections::{HashMap, HashSet};
+use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -45,6 +46,11 @@ pub enum MissingFile {
         "the target of this symbolic link is missing. Mount its volume, and start the node again. If the target is permanently lost, delete the link"
     )]
     LinkTarget,
+    #[error(
+        "this symbolic link and {} lead to the same directory, so two partitions would write to one log. Point the link at its own partition's directory, \
+         and start the node again. If that directory is permanently lost, delete the link", .other.display()
+    )]
+    SharedTarget { other: PathBuf },
     #[error(
         "the partition directory is missing or has no segments, but it had acknowledged records, and the partition has no other replica. Mount its volume or put \
          the files back, and start the node again. To restart every such partition ({names}) with an empty log, create the empty file {} and start the node",
@@ -98,11 +104,18 @@ impl LogManager {
     }
 
     fn find_missing(&self, store: &ReplicaStore) -> io::Result<Option<(PathBuf, MissingFile)>> {
-        let links = store.storage.dangling_links(store.path())?;
+        let all = store.storage.links(store.path())?;
+        let dangling = all.iter().filter(|link| link.target.is_none());
+        let links = Vec::from_iter(dangling.map(|link| link.name.clone()));
         for name in &links {
             if self.had_records(name)? {
                 return Ok(Some((store.path().join(name), MissingFile::LinkTarget)));
             }
+        }
+        if !all.is_empty()
+            && let Some((link, other)) = self.shared_target()
+        {
+            return Ok(Some((link, MissingFile::SharedTarget { other })));
         }
         let Some((path, fault)) = store.journal_fault(&links)? else {
             return Ok(None);
@@ -113,6 +126,34 @@ impl LogManager {
             return Ok(None);
         }
         Ok(Some((path, MissingFile::Journal { fault, accept })))
+    }
+
+    /// A link to a partition directory, and another partition directory that is the same one. Skips log directories that cannot be read.
+    fn shared_target(&self) -> Option<(PathBuf, PathBuf)> {
+        let is_log = |name: &str| matches!(named(name), Named::Log(_));
+        let stores = || self.stores().iter().filter(|store| store.dir.is_online());
+        let homes = Vec::from_iter(stores().flat_map(|store| store.storage.resolve(store.path())));
+        let mut seen = HashMap::new();
+        for store in stores() {
+            let links = store.storage.links(store.path()).unwrap_or_default();
+            for link in links.into_iter().filter(|link| is_log(&link.name)) {
+                let (path, Some(target)) = (store.path().join(&link.name), link.target) else {
+                    continue;
+                };
+                let is_own_log = homes.iter().any(|home| Some(&**home) == target.parent())
+                    && target
+                        .file_name()
+                        .and_then(OsStr::to_str)
+                        .is_some_and(is_log);
+                if is_own_log {
+                    return Some((path, target));
+                }
+                if let Some(other) = seen.insert(target, path.clone()) {
+                    return Some((path, other));
+                }
+            }
+        }
+        None
     }
 
     /// An unrelated link can have the name of a log, so a checkpoint must list it.
@@ -152,12 +193,13 @@ impl ReplicaStore {
     }
 
     /// Fails if a checkpoint or the journal has records of an only replica that no log directory has. `present` are this directory's logs.
+    /// Returns the partitions whose loss the operator has accepted.
     pub(super) fn check_only_replicas(
         &self,
         present: &HashMap<&TopicPartition, TopicId>,
         (checkpoints, journal): (&LoadedCheckpoints, &JournalContents),
         opening: &Opening<'_>,
-    ) -> Result<(), OpenError> {
+    ) -> Result<Vec<OnlyReplica>, OpenError> {
         let mut journaled: HashSet<_> = journal.keys().collect();
         for (name, topic_id) in present {
             journaled.remove(&(*topic_id, name.partition));
@@ -167,7 +209,7 @@ impl ReplicaStore {
             .filter(|name| !present.contains_key(name))
             .collect();
         if committed.is_empty() && journaled.is_empty() {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let mut missing = (opening.only_replicas)();
         missing.retain(|replica| {
@@ -185,7 +227,7 @@ impl ReplicaStore {
                 .map_err(OpenError::at(store.path()))?;
         }
         let Some(first) = missing.first() else {
-            return Ok(());
+            return Ok(missing);
         };
         let path = self.path().join(first.name.to_string());
         let accept = self.path().join(ACCEPT_LOSS);
@@ -202,7 +244,7 @@ impl ReplicaStore {
         }
         dohle_base::error!(dir = %path.display(), count = missing.len(), "starting without lost partition directories; their partitions restart with empty logs");
         self.lost_partition.get_or_init(|| path);
-        Ok(())
+        Ok(missing)
     }
 
     /// Keeps the replicas of which this directory has no trace, not even a stray or an unfinished copy. An offline directory may have any of them.

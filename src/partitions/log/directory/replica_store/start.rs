@@ -138,7 +138,8 @@ impl ReplicaStore {
             false => journal_replay::read(storage, dir).map_err(at_dir())?,
         };
         journal.has_gaps |= self.lost_journal.get().is_some();
-        self.check_only_replicas(&present(&logs, &waiting), (&found, &journal), opening)?;
+        let accepted =
+            self.check_only_replicas(&present(&logs, &waiting), (&found, &journal), opening)?;
         let empty_journal = || journal_replay::discard(storage, dir).map_err(at_dir());
         if clean {
             self.release_journal().map_err(at_dir())?;
@@ -160,6 +161,10 @@ impl ReplicaStore {
             self.flush_recovered(&mut logs, &found, &journal, opening.threads)?;
         }
         self.note_vanished(&found, &logs, clean);
+        // The checkpoints forget an accepted loss, or the next start would ask for consent again.
+        for replica in &accepted {
+            self.vanished.lock().remove(&replica.name);
+        }
         self.record_losses(&found, &logs, &journal, clean)
             .map_err(at_dir())?;
         self.release_journal().map_err(at_dir())?;
@@ -177,7 +182,8 @@ impl ReplicaStore {
         clean: bool,
     ) -> io::Result<()> {
         // A high watermark beyond a log's end, or of another history, would cover records that are not committed.
-        let mut is_any_wrong = logs.iter().any(FoundLog::is_short);
+        let mut is_any_wrong =
+            logs.iter().any(FoundLog::is_short) || self.lost_partition.get().is_some();
         for opened in &mut *logs {
             if opened.lacks_committed_epoch(found) {
                 opened.high_watermark = opened.log.log_start_offset();

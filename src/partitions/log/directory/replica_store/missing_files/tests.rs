@@ -179,6 +179,9 @@ fn a_missing_only_replica_stops_the_start() {
             start(&accepted).unwrap().0.stores()[0].accepted_loss(),
             Some(folder)
         );
+        if missing == folder {
+            start(&accepted.after_process_crash()).unwrap();
+        }
         disk.rename(away, missing).unwrap();
         let (logs, found) = start(&disk).unwrap();
         let log = &found[0].log;
@@ -216,5 +219,27 @@ fn a_link_is_followed_and_a_dangling_one_is_not_replaced() {
         }
         std::fs::rename(&away, &volume).unwrap();
         assert_eq!(start().unwrap().1[0].log.log_end_offset().0, 1, "{linked}");
+    }
+}
+
+#[test]
+fn two_partitions_with_one_directory_stop_the_start() {
+    for is_moved in [false, true] {
+        let home = tempfile::tempdir().unwrap();
+        let [dir, volume] = ["data", "volume"].map(|name| home.path().join(name));
+        let start = || start_in(Arc::new(RealStorage), &dir);
+        drop(flushed_log(&start().unwrap().0));
+        if is_moved {
+            std::fs::rename(dir.join("t-0"), &volume).unwrap();
+            std::os::unix::fs::symlink(&volume, dir.join("t-0")).unwrap();
+        }
+        std::os::unix::fs::symlink(dir.join("t-0"), dir.join("t-1")).unwrap();
+        let error = start().unwrap_err();
+        assert!(
+            matches!(MissingFile::of(&error), Some(MissingFile::SharedTarget { other }) if other.ends_with("t-0")),
+            "{error}"
+        );
+        std::fs::remove_file(dir.join("t-1")).unwrap();
+        assert_eq!(start().unwrap().1[0].log.log_end_offset().0, 1);
     }
 }
