@@ -16,7 +16,7 @@ use std::ops::Range;
 use crate::assignment::Assignment;
 use dohle_base::types::{Offset, TimestampMs};
 
-/// A stamp is renewed this many times per `delete.retention.ms`, if the log changes.
+/// A stamp is renewed this many times per `delete.retention.ms`.
 const STAMPS_PER_RETENTION: i64 = 8;
 
 /// At `time`, the log was complete and reached `offset`. A tombstone that it lacks could therefore expire only `delete_retention_ms` later.
@@ -57,15 +57,11 @@ pub struct Fetched {
     pub end: Offset,
     /// Compaction has removed records from the response's range.
     pub has_gap: bool,
-    pub has_loss: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CopyCheck {
-    /// A loss of records is evidence of an old copy, so no stamp counts after one.
-    Unchecked {
-        had_loss: bool,
-    },
+    Unchecked,
     Stale,
     /// `stamped` is the time of this process's last stamp.
     Complete {
@@ -91,19 +87,18 @@ impl CopyCheck {
         fetched: &Fetched,
         is_covered: impl FnOnce() -> Result<bool, E>,
     ) -> Result<Self, E> {
-        let Self::Unchecked { had_loss } = self else {
+        if self != Self::Unchecked {
             return Ok(self);
-        };
-        let had_loss = had_loss || fetched.has_loss;
+        }
         let is_complete = match fetched.has_gap {
             _ if fetched.log.is_empty() => true,
-            true => !had_loss && is_covered()?,
+            true => is_covered()?,
             false => fetched.end >= fetched.high_watermark,
         };
         Ok(match (is_complete, fetched.has_gap) {
             (true, _) => Self::COMPLETE,
             (false, true) => Self::Stale,
-            (false, false) => Self::Unchecked { had_loss },
+            (false, false) => Self::Unchecked,
         })
     }
 
@@ -125,13 +120,20 @@ impl CopyCheck {
             Self::Complete { stamped } => {
                 stamped.is_none_or(|at| !fresh_ms.contains(&current.time.0.saturating_sub(at.0)))
             }
-            Self::Unchecked { .. } | Self::Stale => is_confirmed_leader,
+            Self::Unchecked | Self::Stale => is_confirmed_leader,
         };
         if is_due {
             let stamped = Some(current.time);
             *self = Self::Complete { stamped };
         }
         is_due
+    }
+
+    /// The stamp that `take_stamp` granted was not stored, so the next one is due at once.
+    pub fn on_stamp_failed(&mut self) {
+        if let Self::Complete { stamped } = self {
+            *stamped = None;
+        }
     }
 }
 

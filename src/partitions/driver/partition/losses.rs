@@ -88,8 +88,7 @@ impl Partition {
         let mut state = self.state.lock();
         (state.trust, state.losses) = (Trust::new(confidence), losses);
         if confidence != LogConfidence::Trusted {
-            let had_loss = confidence.is_loss();
-            state.copy_check = CopyCheck::Unchecked { had_loss };
+            state.copy_check = CopyCheck::Unchecked;
         }
     }
 

@@ -57,7 +57,7 @@ impl Partition {
         now: TimestampMs,
     ) -> Result<(), FollowError> {
         let check = state.copy_check;
-        if matches!(check, CopyCheck::Unchecked { .. }) && matches!(state.role, Role::Follower) {
+        if check == CopyCheck::Unchecked && matches!(state.role, Role::Follower) {
             let end = state.log.log_end_offset();
             let last = Batches::new(sent.records).map_while(Result::ok).last();
             let fetched = Fetched {
@@ -66,7 +66,6 @@ impl Partition {
                 end: last.map_or(end, |(header, _)| header.next_offset()),
                 has_gap: state.may_miss_tombstones()
                     && !compacted_range(end, sent.records).is_empty(),
-                has_loss: state.trust.has_loss(),
             };
             let current = state.stamp(now, end);
             let is_covered = || {
@@ -132,6 +131,7 @@ impl Partition {
         drop(state);
         if let Err(error) = file.write(stamp.to_fields()) {
             dohle_base::debug!(partition = %self, %error, "cannot write the sync stamp");
+            self.state.lock().copy_check.on_stamp_failed();
         }
     }
 }
@@ -203,7 +203,7 @@ mod tests {
     fn an_in_sync_replica_leaves_before_it_discards_its_log() {
         let follower = restarted("compact");
         follow(&follower, &[2, 1]);
-        assert!(!append(&follower, 5, 100));
+        assert!(!append(&follower, 5, 9000));
         assert!(follower.has_loss() && !follower.needs_recopy());
         follow(&follower, &[2]);
         assert!(follower.needs_recopy());

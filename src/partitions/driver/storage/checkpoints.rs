@@ -101,10 +101,15 @@ impl Partitions {
         }
         if kind == CheckpointKind::HighWatermark {
             self.write_resume_points(&changed);
-            let now = self.deletion_clock().corrected(dohle_host::wall_clock());
-            changed.iter().for_each(|log| log.store_sync_stamp(now));
+            self.store_sync_stamps(&changed);
         }
         self.checkpoint_losses(kind);
+    }
+
+    /// Renews the sync stamps that are due. Blocks on the disk.
+    pub(crate) fn store_sync_stamps(&self, logs: &[Arc<Partition>]) {
+        let now = self.deletion_clock().corrected(dohle_host::wall_clock());
+        logs.iter().for_each(|log| log.store_sync_stamp(now));
     }
 
     /// Limits how much recovery reads from logs that have grown. Runs with the most frequent checkpoint.

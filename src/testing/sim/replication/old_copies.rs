@@ -90,7 +90,6 @@ impl World {
             high_watermark: Offset(end(&self.leader)),
             end: Offset(record.map_or(next, |(offset, _)| offset + 1)),
             has_gap: record.is_some_and(|(offset, _)| offset > next),
-            has_loss: false,
         };
         let is_recent = self.files.stamp.is_some_and(|stamp| stamp.covers(current));
         let is_covered = || {
@@ -131,7 +130,7 @@ fn run(seed: u64, mutation: Option<Mutation>) -> Check {
         files: Files::default(),
         check: CopyCheck::COMPLETE,
     };
-    let restarted = CopyCheck::Unchecked { had_loss: false };
+    let restarted = CopyCheck::Unchecked;
     for _ in 0..150 {
         match chance.below(40) {
             0 => copy = world.files.clone(),
