@@ -5,6 +5,7 @@ use crate::plan::{Outcome, Plan, Preparation, Rejection};
 
 pub(crate) const DEFAULT: &str = "/data";
 const META: &str = "meta.properties";
+const REDPANDA_DIR: &str = "/var/lib/redpanda/data";
 
 /// A place where some image keeps its data.
 struct Place {
@@ -44,11 +45,7 @@ const PLACES: [Place; 8] = [
         true,
     ),
     place("/kafka/data", &["/kafka/data"], true),
-    place(
-        "/var/lib/redpanda/data",
-        &["/var/lib/redpanda", "/var/lib/redpanda/data"],
-        false,
-    ),
+    place(REDPANDA_DIR, &["/var/lib/redpanda", REDPANDA_DIR], false),
 ];
 
 /// Entries that only Redpanda creates in its data directory.
@@ -62,6 +59,13 @@ const REDPANDA_ENTRIES: [&str; 5] = [
 
 fn has(container: &dyn Container, dir: &str, entry: &str) -> bool {
     container.kind(&format!("{dir}/{entry}")).is_some()
+}
+
+fn has_redpanda_data(dir: &str, container: &dyn Container) -> bool {
+    !has_data(dir, container)
+        && REDPANDA_ENTRIES
+            .iter()
+            .any(|entry| has(container, dir, entry))
 }
 
 impl Place {
@@ -90,18 +94,24 @@ impl Place {
         };
         let is_foreign =
             has(container, self.dir, META) || container.entries(self.dir).iter().any(is_directory);
+        if self.dir == REDPANDA_DIR {
+            return container.is_writable(volume) && !has_redpanda_data(self.dir, container);
+        }
         !self.is_optional || container.is_writable(volume) && !is_foreign
     }
 }
 
 /// The directory for a node whose options name none. `wanted` is a directory that the user prefers to a volume.
-pub(crate) fn choose(wanted: Option<&str>, container: &dyn Container) -> String {
+///
+/// A container that `is_redpanda` expects its records in Redpanda's volume, so it gets that volume even if `refuse_redpanda_data` then rejects it.
+pub(crate) fn choose(wanted: Option<&str>, is_redpanda: bool, container: &dyn Container) -> String {
     let with_data = PLACES.iter().find(|place| place.has_data(container));
     let mounted = || {
         let is_usable = |place: &&Place| {
+            let is_required = is_redpanda && place.dir == REDPANDA_DIR;
             place
                 .volume(container)
-                .is_some_and(|volume| place.is_usable(volume, container))
+                .is_some_and(|volume| is_required || place.is_usable(volume, container))
         };
         PLACES.iter().find(is_usable).map(|place| place.dir)
     };
@@ -154,13 +164,7 @@ pub(crate) fn refuse_redpanda_data(
     dirs: &[String],
     container: &dyn Container,
 ) -> Result<(), Rejection> {
-    let is_redpandas = |dir: &&String| {
-        !has_data(dir, container)
-            && REDPANDA_ENTRIES
-                .iter()
-                .any(|entry| has(container, dir, entry))
-    };
-    match dirs.iter().find(is_redpandas) {
+    match dirs.iter().find(|dir| has_redpanda_data(dir, container)) {
         None => Ok(()),
         Some(dir) => Err(Rejection::new(
             dir,

@@ -233,7 +233,11 @@ impl Node<'_> {
             Some(dirs) if is_overridden || !(has_image_file && dirs == data_dir::DEFAULT) => {
                 Err(split(&dirs))
             }
-            _ => Ok(data_dir::choose(wanted, self.container)),
+            _ => Ok(data_dir::choose(
+                wanted,
+                redpanda::is_requested(self),
+                self.container,
+            )),
         }
     }
 

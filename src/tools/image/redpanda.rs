@@ -152,6 +152,18 @@ fn respect_options(
     Ok(())
 }
 
+/// Redpanda's image needs no command, and its files may require logins.
+fn has_file(node: &Node<'_>) -> bool {
+    [NODE_FILE, CLUSTER_FILE]
+        .iter()
+        .any(|file| node.container.is_file(file) || node.container.is_hidden(file))
+}
+
+/// Whether the container has Redpanda's command or one of its configuration files.
+pub(crate) fn is_requested(node: &Node<'_>) -> bool {
+    node.command.redpanda.is_some() || has_file(node)
+}
+
 pub(crate) fn translate(node: &mut Node<'_>) -> Result<(), Rejection> {
     let saved = || {
         let saved = node
@@ -162,16 +174,12 @@ pub(crate) fn translate(node: &mut Node<'_>) -> Result<(), Rejection> {
             saved.split_terminator('\u{1f}').map(str::to_owned),
         ))
     };
-    // Redpanda's image needs no command, and its files may require logins.
-    let has_file = [NODE_FILE, CLUSTER_FILE]
-        .iter()
-        .any(|file| node.container.is_file(file) || node.container.is_hidden(file));
     let Some(words) = node
         .command
         .redpanda
         .clone()
         .or_else(saved)
-        .or(has_file.then(Vec::new))
+        .or(has_file(node).then(Vec::new))
     else {
         return Ok(());
     };

@@ -201,13 +201,18 @@ fn a_new_log_directory_may_have_files_but_no_directories() {
 }
 
 #[test]
-fn redpandas_data_is_refused() {
+fn redpandas_data_is_refused_only_if_the_container_starts_as_redpanda() {
     let container = Fake::new()
         .volume("/var/lib/redpanda/data")
         .file("/var/lib/redpanda/data/redpanda/controller/0_0/log", "");
     assert_eq!(
         container.decide("redpanda start").unwrap_err().input,
         "/var/lib/redpanda/data"
+    );
+    let plan = container.plan("");
+    assert_eq!(
+        (option(&plan, "log.dirs"), warnings(&plan)),
+        (Some("/data"), vec!["the volume /var/lib/redpanda/data"])
     );
 }
 

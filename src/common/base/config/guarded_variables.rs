@@ -32,7 +32,10 @@ pub(super) fn faults(
         return Vec::new();
     }
     let rejected = unknown.iter().filter(|name| {
-        !value_of(name).is_empty() && may_restrict_access(&option_of(name), value_of(name), config)
+        let (option, value) = (option_of(name), value_of(name));
+        !value.is_empty()
+            && may_restrict_access(&option, value, config)
+            && !repeats_a_variable(&option, value, variables)
     });
     let unescaped = variables.iter().map(|(name, _)| name).filter(|name| {
         value_of(name).eq_ignore_ascii_case("required")
@@ -123,20 +126,51 @@ fn resembled_option(name: &str) -> Option<&'static str> {
 fn may_restrict_access(name: &str, value: &str, config: &BrokerConfig) -> bool {
     let has_tls = uses(config, SecurityProtocol::has_tls) || config.http_tls;
     if name.ends_with("client.auth") {
-        let is_off = ["false", "no", "off", "0"]
-            .iter()
-            .any(|off| value.eq_ignore_ascii_case(off));
-        return has_tls && !is_off;
+        return has_tls && restricts(CLIENT_AUTH, value);
     }
     // The option of one listener ends with three words of its own.
     let of_listener = name.strip_prefix("listener.name.").and_then(|rest| {
         let (at, _) = rest.rmatch_indices('.').nth(2)?;
         rest.get(at + 1..)
     });
-    match of_listener {
-        Some(option) => has_tls && resembled_option(option) == Some(CLIENT_AUTH),
-        None => resembled_option(name).is_some(),
+    match resembled_option(of_listener.unwrap_or(name)) {
+        Some(CLIENT_AUTH) => has_tls && restricts(CLIENT_AUTH, value),
+        Some(option) => of_listener.is_none() && restricts(option, value),
+        None => false,
     }
+}
+
+/// Whether `value` may restrict access. A value that the option would not accept counts, because its intent is unknown.
+fn restricts(option: &str, value: &str) -> bool {
+    let is_any = |words: &[&str]| words.iter().any(|word| value.eq_ignore_ascii_case(word));
+    // A listener that is named after a protocol has that protocol by default.
+    let secures_listener = |entry: &str| {
+        entry.split_once(':').is_none_or(|(listener, protocol)| {
+            !protocol.eq_ignore_ascii_case("PLAINTEXT") && !protocol.eq_ignore_ascii_case(listener)
+        })
+    };
+    match option {
+        CLIENT_AUTH | "console.read.only" | "http.metrics.login.required" | "http.tls" => {
+            !is_any(&["false", "no", "none", "off", "0"])
+        }
+        "allow.everyone.if.no.acl.found" => !is_any(&["true"]),
+        "http.listen" => !value.starts_with("0.0.0.0:"),
+        "listener.security.protocol.map" => items(value).into_iter().any(secures_listener),
+        "security.inter.broker.protocol" => !is_any(&["PLAINTEXT"]),
+        _ => true,
+    }
+}
+
+/// Whether a correctly spelled variable has the same value as the misspelled option `name`.
+fn repeats_a_variable(name: &str, value: &str, variables: &[(String, String)]) -> bool {
+    resembled_option(name).is_some_and(|option| {
+        variables.iter().any(|(other, its_value)| {
+            other.starts_with("KAFKA_")
+                && option_of(other) == option
+                && name != option
+                && its_value.trim() == value
+        })
+    })
 }
 
 #[cfg(test)]
@@ -159,7 +193,8 @@ mod tests {
         for (context, variable, is_rejected) in [
             ("", "KAFKA_AUTHORIZER_CLASS", true),
             ("", "KAFKA_AUTHORISER_CLASS_NAME", true),
-            ("", "KAFKA_CFG_SSL_CLIENT_AUT", true),
+            (TLS, "KAFKA_CFG_SSL_CLIENT_AUT", true),
+            ("", "KAFKA_CFG_SSL_CLIENT_AUT", false),
             ("", "KAFKA_HTTP_TOKENS", true),
             ("", "KAFKA_HTTP_PROXY", false),
             (TLS, "KAFKA_SSL_CA_PASSWORD", false),
@@ -192,6 +227,35 @@ mod tests {
                 faults.iter().any(names),
                 is_rejected,
                 "{variable}: {faults:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_misspelled_variable_is_only_reported_if_its_value_closes_nothing() {
+        const MAP: &str = "KAFKA_LISTENERS_SECURITY_PROTOCOL_MAP";
+        const PROTOCOL: &str = "KAFKA_SECURITY_INTERBROKER_PROTOCOL";
+        const EVERYONE: &str = "KAFKA_ALLOW_EVERYONE_IF_NO_ACLS_FOUND";
+        for (context, variable, value, is_rejected) in [
+            ("", MAP, "INTERNAL:PLAINTEXT,SSL:SSL", false),
+            ("", MAP, "PLAINTEXT:SASL_SSL", true),
+            ("", PROTOCOL, "PLAINTEXT", false),
+            ("", PROTOCOL, "SSL", true),
+            ("", EVERYONE, "true", false),
+            ("", EVERYONE, "false", true),
+            ("", "KAFKA_CONSOLE_READONLY", "false", false),
+            ("", "KAFKA_HTTP_LISTENER", "0.0.0.0:8080", false),
+            ("", "KAFKA_HTTP_LISTENER", "localhost:9404", true),
+            (TLS, "KAFKA_SSL_CLIENT_AUT", "none", false),
+            (TLS, "KAFKA_CLIENT_AUTH", "none", false),
+            ("KAFKA_HTTP_TOKEN=a", "KAFKA_HTTP_TOKENS", "a", false),
+            ("KAFKA_HTTP_TOKEN=a", "KAFKA_HTTP_TOKENS", "b", true),
+        ] {
+            let (_, faults) = load(&format!("{context} {variable}={value}"));
+            assert_eq!(
+                faults.iter().any(|fault| fault.key() == variable),
+                is_rejected,
+                "{variable}={value}: {faults:?}"
             );
         }
     }
