@@ -130,7 +130,7 @@ struct State {
     /// Set if the topic has an Iceberg table.
     table_wait: Option<Box<TableWait>>,
     /// Set once the wall clock has been ahead of the deletion time.
-    record_ages: Option<Box<RecordAges>>,
+    record_ages: Option<Box<[RecordAges; 2]>>,
     /// See `ClosedTopic`.
     is_closed_to_clients: bool,
     /// The offset up to which the next cleaning may run, while the backup copies the log.

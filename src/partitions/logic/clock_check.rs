@@ -39,6 +39,11 @@ impl CheckedTime {
     pub fn deadline_margin_ms(self) -> i64 {
         self.lead_ms().saturating_add(self.lag_ms)
     }
+
+    /// Delete horizons are permanent, so none is set or tested while the clocks are far apart.
+    pub fn allows_deadlines(self) -> bool {
+        self.deletion != TimestampMs::NONE && self.deadline_margin_ms() <= SETTLE_MS
+    }
 }
 
 /// A period in which no other node has responded, and the wall clock has differed from the trusted time.

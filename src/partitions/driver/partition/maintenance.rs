@@ -19,6 +19,32 @@ const SHORT_STEP: Duration = Duration::from_millis(1);
 /// Longer than a replica fetcher's longest backoff.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
+#[derive(Clone, Copy)]
+pub(super) enum Retention {
+    Total,
+    Local,
+}
+
+impl super::State {
+    /// The offset below which this leader has stored all records for `limit_ms`, by the monotonic clock.
+    pub(super) fn aged_below(&mut self, retention: Retention, limit_ms: i64) -> Offset {
+        if limit_ms < 0 {
+            return Offset::ZERO;
+        }
+        let [total, local] = &mut **self.record_ages.get_or_insert_default();
+        let ages = match retention {
+            Retention::Total => total,
+            Retention::Local => local,
+        };
+        ages.observe(
+            self.assignment.term,
+            monotonic_clock(),
+            self.high_watermark,
+            limit_ms,
+        )
+    }
+}
+
 impl Partition {
     /// Renames expired segments for deletion, and releases unneeded reserved space. Blocks on the disk.
     pub fn delete_old_segments(&self, now: TimestampMs) -> io::Result<Option<FilesToDelete>> {
@@ -32,13 +58,11 @@ impl Partition {
     ) -> io::Result<Option<FilesToDelete>> {
         let old_below = {
             let mut state = self.state.lock();
-            let (term, end) = (state.assignment.term, state.high_watermark);
             let retention_ms = state.config.retention_ms;
             if retention_ms < 0 || !state.role.leads() {
                 return Ok(None);
             }
-            let ages = state.record_ages.get_or_insert_default();
-            ages.observe(term, monotonic_clock(), end, retention_ms)
+            state.aged_below(Retention::Total, retention_ms)
         };
         self.delete_old_segments_below(old_below, wall)
     }

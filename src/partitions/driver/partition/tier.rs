@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::following::FollowError;
+use super::maintenance::Retention;
 use super::{FlushGuard, Isolation, Partition, ReadOutcome, ReadRequest, State, WriteGuard};
 use crate::fetch_waiter::FetchWaiter;
 use crate::remote_log::{RemoteLogSlot, RemoteRange, RemoteRead};
@@ -16,8 +17,9 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 use dohle_controller::topics::is_internal;
 use dohle_log::{Appender, PartitionLog, TimestampOffset};
+use dohle_partition_logic::clock_check::CheckedTime;
 use dohle_partition_logic::fetcher::Position;
-use dohle_tiered_logic::policy::{self, LeaderView, LocalSegment};
+use dohle_tiered_logic::policy::{self, AgedOffsets, LeaderView, LocalSegment};
 use dohle_tiered_logic::{TierHead, TierKey};
 
 #[derive(Debug, Default)]
@@ -253,6 +255,7 @@ impl Partition {
             leader_epoch: state.assignment.term,
             now,
             wall_lead_ms: 0,
+            aged: Default::default(),
             config: Arc::clone(&state.config),
             head: state
                 .tiering
@@ -267,6 +270,23 @@ impl Partition {
             oversized_below,
             held_from,
         }))
+    }
+
+    /// Like `tier_view`, for a checked clock. While that is unconfirmed, the records' ages are its witness.
+    pub fn checked_tier_view(&self, time: CheckedTime) -> io::Result<Option<LeaderView>> {
+        let mut view = self.tier_view(time.deletion)?;
+        if let Some(view) = view.as_mut().filter(|_| time.lead_ms() > 0) {
+            let mut state = self.state.lock();
+            let total = state.aged_below(Retention::Total, view.config.retention_ms);
+            let local = state.aged_below(Retention::Local, view.local_retention().0);
+            (view.aged, view.wall_lead_ms) = (AgedOffsets { total, local }, time.lead_ms());
+            if state.leading_epoch().is_ok() {
+                let bound = state.cleanup_bound().min(total);
+                let (expired, _) = state.detached(|log| log.retention_offsets(bound, time.wall))?;
+                view.expired_below = view.expired_below.max(expired);
+            }
+        }
+        Ok(view)
     }
 
     /// Closes the active segment, so that it can be uploaded. It blocks on the disk.

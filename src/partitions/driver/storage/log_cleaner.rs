@@ -29,7 +29,6 @@ use dohle_log::cleaner::{
     Throttle, filthiest,
 };
 use dohle_log::{CheckpointKind, LogTask, NeedsRecovery};
-use dohle_partition_logic::clock_check::SETTLE_MS;
 use dohle_partition_logic::compaction_backoff::{Postponed, Room};
 
 /// 2 GiB, the most that one of Kafka's cleaner threads uses.
@@ -221,8 +220,7 @@ impl LogCleaner {
             return false;
         };
         plan.keep_tombstones_longer(now.deadline_margin_ms());
-        // Delete horizons are permanent, so none is set while the clocks are far apart.
-        if now.deletion == TimestampMs::NONE || now.deadline_margin_ms() > SETTLE_MS {
+        if !now.allows_deadlines() {
             plan.suspend_expiry();
         }
         let run = Run {

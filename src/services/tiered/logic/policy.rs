@@ -32,6 +32,16 @@ impl LocalSegment {
     }
 }
 
+/// While no other clock confirms the wall clock, the records' ages are observed at this interval.
+const AGE_INTERVAL_MS: i64 = 5_000;
+
+/// The offsets below which the leader has stored all records for `retention.ms`, and for `local.retention.ms`.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct AgedOffsets {
+    pub total: Offset,
+    pub local: Offset,
+}
+
 #[derive(Debug, Clone)]
 pub struct LeaderView {
     /// The first epoch of the leadership term.
@@ -40,6 +50,8 @@ pub struct LeaderView {
     pub now: TimestampMs,
     /// How far the wall clock is ahead of `now`.
     pub wall_lead_ms: i64,
+    /// Below these offsets, the records' age on the monotonic clock confirms the wall clock.
+    pub aged: AgedOffsets,
     pub config: Arc<TopicConfig>,
     pub head: Option<Arc<TierHead>>,
     pub local_start: Offset,
@@ -96,8 +108,14 @@ impl LeaderView {
         self.now.0.saturating_sub(timestamp.0)
     }
 
+    /// Like `age_ms`, for records that end at `end`. `aged` is one of the `AgedOffsets`.
+    fn witnessed_age_ms(&self, timestamp: TimestampMs, end: Offset, aged: Offset) -> i64 {
+        let lead_ms = if end <= aged { self.wall_lead_ms } else { 0 };
+        self.age_ms(timestamp).saturating_add(lead_ms)
+    }
+
     /// The local retention limits by time and by size.
-    fn local_retention(&self) -> (i64, i64) {
+    pub fn local_retention(&self) -> (i64, i64) {
         let config = &self.config;
         let resolve = |local, total| {
             if local == TOTAL_RETENTION {
@@ -136,7 +154,10 @@ impl LeaderView {
             let newest = list
                 .max_timestamp
                 .max(self.first_modified.unwrap_or(TimestampMs::NONE));
-            exceeds(self.age_ms(newest), self.config.retention_ms)
+            exceeds(
+                self.witnessed_age_ms(newest, list.end, self.aged.total),
+                self.config.retention_ms,
+            )
         });
         let expired_below = if is_tier_expired {
             self.expired_below
@@ -163,7 +184,7 @@ impl LeaderView {
         let expired = oldest.iter().take_while(|segment| {
             remaining = remaining.saturating_sub(segment.bytes);
             exceeds(
-                self.age_ms(segment.retention_timestamp),
+                self.witnessed_age_ms(segment.retention_timestamp, segment.end, self.aged.total),
                 self.config.retention_ms,
             ) || reaches(signed(remaining), self.config.retention_bytes)
         });
@@ -198,7 +219,11 @@ impl LeaderView {
             .take(self.segments.len().saturating_sub(1));
         let pending = closed.skip_while(|(segment, _)| segment.end <= from);
         let due = pending.take_while(|(segment, later)| {
-            let age_ms = self.age_ms(segment.written).max(0);
+            // An early upload does no harm, so the wall clock needs no witness.
+            let age_ms = self
+                .age_ms(segment.written)
+                .saturating_add(self.wall_lead_ms)
+                .max(0);
             segment.end <= self.last_stable_offset
                 && (reaches(age_ms, lag_ms)
                     || reaches(*later, lag_bytes)
@@ -217,7 +242,10 @@ impl LeaderView {
         let (limit_ms, limit_bytes) = self.local_retention();
         let expired = self.with_later_bytes().take_while(move |(segment, later)| {
             segment.end <= self.local_start
-                || exceeds(self.age_ms(segment.written), limit_ms)
+                || exceeds(
+                    self.witnessed_age_ms(segment.written, segment.end, self.aged.local),
+                    limit_ms,
+                )
                 || reaches(*later, limit_bytes)
         });
         expired.map(|(segment, _)| segment)
@@ -255,7 +283,8 @@ impl LeaderView {
             let limits = limits.into_iter().filter(|limit| *limit >= 0);
             limits.map(move |limit| limit.saturating_sub(self.age_ms(time)))
         });
-        remaining.filter(|ms| *ms >= 0).min()
+        let observation = (self.wall_lead_ms > 0).then_some(AGE_INTERVAL_MS);
+        remaining.filter(|ms| *ms >= 0).chain(observation).min()
     }
 
     /// Whether the active segment is all that remains to be uploaded, and exceeds the local retention.

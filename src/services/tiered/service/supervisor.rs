@@ -102,18 +102,14 @@ fn survey(
         if partition.has_released_segments() {
             delete_old_segments_of(&node.partitions, partition, now.deletion);
         }
-        let view = partition.tier_view(now.deletion).inspect_err(|error| {
+        let view = partition.checked_tier_view(now).inspect_err(|error| {
             let error = TierError::new(
                 ErrorKind::Local,
                 format!("cannot use the local log: {error}"),
             );
             statuses.log_failure(&partition.to_string(), &error);
         });
-        let view = LeaderView {
-            wall_lead_ms: now.lead_ms(),
-            ..view.ok()??
-        };
-        Some((Arc::clone(partition), view))
+        Some((Arc::clone(partition), view.ok()??))
     };
     (tiered.iter().filter_map(view).collect(), behind.collect())
 }

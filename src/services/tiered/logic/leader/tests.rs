@@ -22,6 +22,7 @@ fn view(store: &TestStore, start: i64) -> LeaderView {
     };
     LeaderView {
         wall_lead_ms: 0,
+        aged: Default::default(),
         leader_epoch: LeaderEpoch(0),
         now: TimestampMs(1_000_000),
         config: Arc::new(topic::resolve(&BrokerConfig::default(), &options)),

@@ -38,6 +38,7 @@ fn view(tiered_end: i64, options: &[(&str, &str)]) -> LeaderView {
     };
     LeaderView {
         wall_lead_ms: 0,
+        aged: Default::default(),
         leader_epoch: LeaderEpoch(2),
         now: TimestampMs(5000),
         config: Arc::new(topic::resolve(&BrokerConfig::default(), &options)),
@@ -65,6 +66,24 @@ fn uploads_continue_at_the_tiered_end_and_stop_at_the_last_stable_offset() {
     assert_eq!(uploads(&view), [(15, 20), (20, 30)]);
     view.last_stable_offset = Offset(29);
     assert_eq!(uploads(&view), [(15, 20)]);
+}
+
+#[test]
+fn an_unconfirmed_clock_expires_only_records_that_are_old_by_the_monotonic_clock() {
+    let mut view = view(
+        30,
+        &[("local.retention.ms", "9000"), ("retention.ms", "9000")],
+    );
+    (view.wall_lead_ms, view.expired_below) = (60_000, Offset(30));
+    assert_eq!((view.releasable(), view.metadata_change()), (None, None));
+    assert_eq!(view.until_next_expiry_ms(None), Some(AGE_INTERVAL_MS));
+    view.aged.local = Offset(25);
+    assert_eq!(view.releasable(), Some(Offset(0)..Offset(20)));
+    view.aged.total = Offset(30);
+    assert_eq!(
+        view.metadata_change(),
+        Some(TierChange::MoveStart(Offset(30)))
+    );
 }
 
 #[test]
