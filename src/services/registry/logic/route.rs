@@ -98,11 +98,7 @@ impl Effect {
 
 /// False for the whole registry and for a context.
 fn is_subject(scope: &str) -> bool {
-    let name = match scope.strip_prefix(':') {
-        Some(qualified) => qualified.split_once(':').map_or("", |(_, name)| name),
-        None => scope,
-    };
-    !name.is_empty()
+    !scope.starts_with(ALL_CONTEXTS) && !names::is_context(&names::qualify(DEFAULT_CONTEXT, scope))
 }
 
 fn segments_of(path: &str) -> Vec<String> {
