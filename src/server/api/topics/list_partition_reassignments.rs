@@ -20,6 +20,9 @@ use dohle_data_plane::RequestContext;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
+/// Kafka responds even with a timeout of 0, which some clients send by default. Asking the leader needs a round trip.
+const MIN_TIMEOUT: Duration = Duration::from_secs(2);
+
 pub(crate) async fn handle(
     ctx: RequestContext,
     request: ListPartitionReassignmentsRequest,
@@ -29,6 +32,7 @@ pub(crate) async fn handle(
         return response.with_error_code(ErrorCode::ClusterAuthorizationFailed.code());
     }
     let within = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
+    let within = within.max(MIN_TIMEOUT);
     let current = ctx.node.current_metadata_with(|_| false, within);
     let Some(image) = current.await else {
         return response.with_error_code(ErrorCode::RequestTimedOut.code());
