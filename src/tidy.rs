@@ -25,6 +25,7 @@ const PURE_CRATES: &[&str] = &[
     "services/audit/events",
     "metadata/zab",
     "metadata/controller",
+    "metadata/member",
     "partitions/logic",
     "coordinators/group",
     "coordinators/txn",

@@ -29,7 +29,7 @@ pub struct HeldLease {
     timed_out_expiry: AtomicU64,
     /// Until when the ensemble is known to be in contact with this node. This is later than `until` while this node's disk lags behind the ensemble.
     heard_until: AtomicU64,
-    /// See `metadata/driver/zab_peer/preview.rs`.
+    /// See `Member::preview`.
     preview: ArcSwapOption<MetadataImage>,
 }
 

@@ -217,6 +217,13 @@ impl Election {
         newest.map(|(leader, _)| *leader)
     }
 
+    /// The node that has reported the newest established epoch, if that is at least `least`.
+    pub(crate) fn newest_leader(&self, least: u32) -> Option<NodeId> {
+        let leaders = self.settled.iter().map(|(node, it)| (it.epoch, *node));
+        let (epoch, leader) = leaders.max()?;
+        (epoch >= least.max(1)).then_some(leader)
+    }
+
     /// Whether the node has reported that it is an established leader.
     pub fn is_established(&self, node: NodeId) -> bool {
         self.settled

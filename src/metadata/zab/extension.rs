@@ -27,6 +27,8 @@ const WANTS_SNAPSHOT: u8 = 3;
 /// The tags of `liveness.rs`.
 pub(crate) const CHALLENGE: u8 = 4;
 pub(crate) const ALIVE: u8 = 5;
+/// The tag of `driver_messages.rs`.
+pub(crate) const DRIVER: u8 = 6;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Extension {

@@ -33,6 +33,7 @@ mod broadcast;
 pub mod checksums;
 pub mod codec;
 mod disk;
+pub mod driver_messages;
 pub mod election;
 mod extension;
 mod following;
@@ -66,6 +67,7 @@ mod votes;
 
 pub use admission::{Hello, PROTOCOL_VERSION, Refusal};
 pub use history::follows;
+pub use looking::follow_established_leader;
 pub use message::{Message, Proposal, ProposalKind};
 pub use options::{EnsembleError, NotLeading, PeerOptions};
 pub use peer::{Peer, Phase};

@@ -36,6 +36,21 @@ impl Looking {
     }
 }
 
+/// Makes a looking peer follow an established leader, although no quorum of its own voters confirms that leader. Returns whether there was one.
+///
+/// This is safe, as any election is, but following a deposed leader delays the next election.
+pub fn follow_established_leader(peer: &mut Peer) -> bool {
+    let may_join = matches!(peer.role, Role::Looking(_)) && peer.is_participating();
+    let leader = peer.election.newest_leader(peer.epochs.accepted);
+    let leader = leader.filter(|leader| may_join && peer.links.contains(leader));
+    if let Some(leader) = leader.filter(|_| !peer.votes_alone()) {
+        peer.election.join(leader);
+        peer.follow(leader);
+        return true;
+    }
+    false
+}
+
 impl Peer {
     /// Stops following or leading, and starts a new election.
     pub fn elect(&mut self) {

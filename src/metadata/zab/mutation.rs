@@ -78,10 +78,34 @@ pub enum Mutation {
     DamageRefused,
     /// Histories with equal zxids are assumed to be equal.
     ChecksumsIgnored,
+    /// A request that changed nothing gets no response if a later one is committed during a failover.
+    OvertakenRequestsDropped,
+    /// A new leader decides a resent command again.
+    DuplicatesDecided,
+    /// A node tells no other node the leader's address.
+    NoReferrals,
+    /// A node dials only those of `ensemble.voters` that are voters in its log.
+    OptionsNotDialed,
+    /// A former voter follows a leader only together with a quorum of the voters in its own log.
+    JoinsOnlyWithQuorum,
+    /// A connection that has timed out counts as the exit of its process.
+    SilenceMeansExit,
+    /// A lease begins although its broker has not applied a fencing that the leader has proposed.
+    LeaseIgnoresProposedFencing,
+    /// A new leader continues with the next producer id in its metadata.
+    ProducerIdsNotSkipped,
+    /// Every new leader skips the same number of producer ids.
+    ProducerIdsSkippedEqually,
+    /// Only new clusters get a mark.
+    NoMark,
+    /// Each leader chooses a random mark for an upgraded cluster.
+    RandomMark,
+    /// Before it adds the mark, the leader checks only the releases of registered brokers.
+    MarkIgnoresVoters,
 }
 
 impl Mutation {
-    /// The mutations of the peer. `FoundingUnmarked` and `LinksJudgedOnce` apply to peer connections instead.
+    /// The mutations of the peer's protocol. The others concern its files, or the member around it.
     pub const ALL: [Mutation; 25] = [
         Mutation::TruncatedOnDiskOnly,
         Mutation::NewLeaderAckedEarly,

@@ -1,7 +1,7 @@
 //! Planned changes of leader: the leaders that a command replaces stop appending and finish their waiting produces first.
 //!
 //! Runs on the node that submits the command. The controller rejects the command with a list of the reigns to drain (`metadata/controller/partitions/handover.rs`), and
-//! the node submits it again. The ensemble relays drain requests to other brokers (`zab_peer/handovers.rs`). The drain is
+//! the node submits it again. The ensemble relays drain requests to other brokers (`member/leadership.rs`). The drain is
 //! bounded: after a timeout the command is submitted unconditionally. Only committed metadata changes a leader.
 
 use std::collections::BTreeSet;

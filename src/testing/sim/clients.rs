@@ -1,16 +1,78 @@
 //! Simulated clients. Each has one request at a time, sends it to any node, and retries at another node after a timeout.
 //!
-//! A write keeps its id across retries. Each retry of a read after SYNC is a new read, which must see everything that any node had delivered
-//! when it was sent.
+//! A write is a controller command that creates a record. It keeps its id across retries, so a retry may change nothing. Each retry of a read after
+//! SYNC is a new read, which must see everything that any node had delivered when it was sent.
 
-use super::app::{self};
-use crate::app::request_of;
-use crate::history::{Floor, Observation, RequestId, Violation};
+use std::collections::BTreeMap;
+
+use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
+
+use crate::chance::digest;
+use crate::history::{Content, Floor, Observation, Property, RequestId, Violation, violated};
 use crate::runner::count;
-use crate::server::ClientRequest;
-use crate::world::{Event, NO_WORDS, World};
+use crate::world::{Event, World};
 use dohle_base::types::NodeId;
-use dohle_zab::Request;
+use dohle_controller::command::AlterConfigOp;
+use dohle_controller::records::ConfigResourceType;
+use dohle_controller::records::services::{OpaqueRecord, ServiceRecord};
+use dohle_controller::snapshot::decode_records;
+use dohle_controller::{Command, ConfigResource, MetadataImage, Record, Reply};
+use dohle_member::Response;
+use dohle_member::leader_requests::{LeaderRequest, LeaderResponse};
+use dohle_zab::{Proposal, ProposalKind};
+
+/// The record of a write, with some padding. Its key is the write's id.
+#[derive(Encode, Decode)]
+struct Written(#[n(0)] ByteVec);
+
+impl ServiceRecord for Written {
+    const NAME: &'static str = "w";
+    type Key = String;
+}
+
+impl OpaqueRecord for Written {}
+
+/// Any other command is identified by its process and number.
+pub(crate) fn content_of(proposal: &Proposal) -> Content {
+    let records = (proposal.kind == ProposalKind::Data).then(|| decode_records(&proposal.payload));
+    let records = records.and_then(Result::ok).unwrap_or_default();
+    let request = match (
+        records.first().and_then(Written::from_record),
+        records.last(),
+    ) {
+        (Some((id, _)), _) => id.parse().ok(),
+        (None, Some(Record::Request(it))) => Some(digest(it.seq, it.incarnation.as_bytes())),
+        (None, _) => None,
+    };
+    Content::new(&proposal.payload, request)
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Requests {
+    last_token: u64,
+    last_write: RequestId,
+    /// How often each write was submitted.
+    submissions: BTreeMap<RequestId, u32>,
+    /// The replies to the commands of `Purpose::Scenario`.
+    pub(crate) replies: Vec<Reply>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Client(ClientRequest),
+    Registration,
+    VoterChange,
+    Scenario,
+}
+
+/// One attempt of a client's request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ClientRequest {
+    client: usize,
+    attempt: u64,
+    operation: ClientOperation,
+}
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Client {
@@ -24,9 +86,12 @@ pub(crate) struct Client {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ClientOperation {
+enum ClientOperation {
     Write(RequestId),
     Read(Floor),
+    DescribeQuorum,
+    /// A command that changes the metadata each time that it is decided, unless it was the last to do so.
+    Overwrite,
 }
 
 impl Client {
@@ -58,12 +123,19 @@ impl World {
     }
 
     fn next_operation(&mut self) -> ClientOperation {
-        if self.chance.permille(200) {
-            return ClientOperation::Read(self.history.floor());
+        let last = self.requests.last_write;
+        match self.chance.below(20) {
+            0..=3 => ClientOperation::Read(self.history.floor()),
+            4 => ClientOperation::DescribeQuorum,
+            8..=10 => ClientOperation::Overwrite,
+            5..=7 if last > 0 => ClientOperation::Write(self.chance.between(1, last)),
+            _ => ClientOperation::Write(self.next_write()),
         }
-        let request = self.next_request;
-        self.next_request += 1;
-        ClientOperation::Write(request)
+    }
+
+    fn next_write(&mut self) -> RequestId {
+        self.requests.last_write += 1;
+        self.requests.last_write
     }
 
     /// Sends one last write to every node after the faults have ended.
@@ -77,8 +149,7 @@ impl World {
     /// Adds a client with a single request, which it first sends to `node`.
     pub(crate) fn submit_write(&mut self, node: NodeId) -> Result<RequestId, Violation> {
         let client = self.clients.len();
-        let request = self.next_request;
-        self.next_request += 1;
+        let request = self.next_write();
         self.clients.push(Client {
             operation: Some(ClientOperation::Write(request)),
             is_content: true,
@@ -122,69 +193,105 @@ impl World {
             self.schedule(at, Event::Request(node, pending));
             return Ok(());
         }
+        if server.running.is_none() {
+            return Ok(());
+        }
         let ClientRequest {
-            client,
-            attempt,
-            operation,
+            client, operation, ..
         } = pending;
         self.note(|| format!("client {client} asks {node} for {operation:?}"));
-        let padding = self.chance.between(0, self.plan.padding) as usize;
-        // A globally unique id for the attempt.
-        let seq = (client as u64) << 32 | attempt;
-        let Some(running) = self.running(node) else {
-            return Ok(());
-        };
-        running.pending.insert(seq, pending);
-        let sent = match operation {
-            ClientOperation::Write(request) => {
-                running.peer.request(seq, app::payload(request, padding))
+        let request = match operation {
+            ClientOperation::Write(id) => {
+                *self.requests.submissions.entry(id).or_default() += 1;
+                let padding = vec![0xab; self.chance.between(0, self.plan.padding) as usize];
+                let (key, value) = (id.to_string(), Written(padding.into()));
+                let command = MetadataImage::default().replace_service_record(&key, Some(&value));
+                Some(LeaderRequest::command(command))
             }
-            ClientOperation::Read(_) => running.peer.sync(seq),
+            ClientOperation::Overwrite => {
+                let resource = ConfigResource::new(ConfigResourceType::Broker, "");
+                let set = AlterConfigOp::set("retention.ms", self.now.to_string());
+                Some(LeaderRequest::command(Command::alter_configs(
+                    resource,
+                    vec![set],
+                )))
+            }
+            ClientOperation::DescribeQuorum => Some(LeaderRequest::DescribeQuorum),
+            ClientOperation::Read(_) => None,
         };
-        if sent.is_err() {
-            // The client gets an error, and later retries at another node.
-            running.pending.remove(&seq);
-        }
-        self.settle(node)
+        self.submit(node, request, Purpose::Client(pending));
+        self.settle_soon(node)
     }
 
-    /// Proposes a request at the leader, unless it is a duplicate.
-    pub(crate) fn lead(&mut self, node: NodeId, request: Request) -> Result<(), Violation> {
-        let Request { from, seq, payload } = request;
-        let (Some(id), Some(running)) = (request_of(&payload), self.running(node)) else {
-            return Ok(());
+    /// Passes a request, or else a sync, to a node if it is running.
+    pub(crate) fn submit(
+        &mut self,
+        node: NodeId,
+        request: Option<LeaderRequest>,
+        purpose: Purpose,
+    ) {
+        self.requests.last_token += 1;
+        let (token, now) = (self.requests.last_token, self.clocks(node));
+        if let Some(running) = self.running(node).filter(|it| it.member.has_room()) {
+            running.open.insert(token, purpose);
+            match request {
+                Some(request) => running.member.submit(request, token, now),
+                None => running.member.sync(token, now),
+            }
+            self.wake_at(node, self.now);
+        }
+    }
+
+    pub(crate) fn on_response(
+        &mut self,
+        node: NodeId,
+        token: u64,
+        response: Response,
+    ) -> Result<(), Violation> {
+        let Some(purpose) = self.process(node).open.remove(&token) else {
+            let reason = format!("{node} responds to a request twice");
+            return violated(Property::AnsweredOnce, reason);
         };
-        let before = running.app.done(id);
-        let after = match before.or_else(|| running.proposed.get(&id).copied()) {
-            Some(zxid) => zxid,
-            None => match running.peer.propose(payload.clone()) {
-                Ok(zxid) => {
-                    running.proposed.insert(id, zxid);
-                    zxid
-                }
-                // The client will retry.
-                Err(_) => return Ok(()),
-            },
-        };
-        if let Some(running) = self.running(node) {
-            running.peer.answer(from, seq, after, NO_WORDS);
+        self.note(|| {
+            format!(
+                "  {node} responds to {purpose:?}: {:.120}",
+                format!("{response:?}")
+            )
+        });
+        match (purpose, response) {
+            (Purpose::Client(request), Ok(response)) => self.answered(node, request, response)?,
+            (Purpose::Scenario, Ok(Some(LeaderResponse::Reply(reply)))) => {
+                self.requests.replies.push(reply);
+            }
+            _ => {}
         }
         Ok(())
     }
 
     /// A response must be correct even if its attempt has timed out.
-    pub(crate) fn answered(
+    fn answered(
         &mut self,
         node: NodeId,
         pending: ClientRequest,
+        response: Option<LeaderResponse>,
     ) -> Result<(), Violation> {
-        match pending.operation {
-            ClientOperation::Write(request) => {
-                self.observe(Observation::Acknowledged { request })?
+        match (pending.operation, response) {
+            (ClientOperation::Write(request), Some(LeaderResponse::Reply(Reply::Done(done)))) => {
+                if done.is_err() && self.requests.submissions[&request] == 1 {
+                    let reason = format!("request {request} is decided twice");
+                    return violated(Property::AppliedOnce, reason);
+                }
+                self.observe(Observation::Acknowledged { request })?;
             }
-            ClientOperation::Read(floor) => {
+            (ClientOperation::Read(floor), None) => {
                 count("reads", 1);
                 self.observe(Observation::Read { node, floor })?;
+            }
+            (ClientOperation::DescribeQuorum, Some(LeaderResponse::Quorum(..)))
+            | (ClientOperation::Overwrite, Some(LeaderResponse::Reply(_))) => {}
+            (operation, response) => {
+                let reason = format!("{node} responds to {operation:?} with {response:?}");
+                return violated(Property::AnsweredOnce, reason);
             }
         }
         let client = &mut self.clients[pending.client];

@@ -72,24 +72,17 @@ pub(crate) struct Damages {
 
 impl World {
     pub(crate) fn with_damage(run: Run, mut chance: Chance) -> Self {
-        let mut plan = Plan::new(run.voters, &mut chance);
+        // A lost disk would be a second fault, and a node without other voters cannot resynchronize.
+        let mut plan =
+            Plan::new(run.voters, &mut chance).without(&[Fault::Wipe, Fault::Reconfigure]);
         let forks = run.voters == 3 && chance.permille(200);
         let founds = chance.permille(500);
-        for (fault, weight) in Fault::ALL.iter().zip(&mut plan.weights) {
-            // A lost disk would be a second fault, and a node without other voters cannot resynchronize.
-            if matches!(fault, Fault::Wipe | Fault::Reconfigure) {
-                *weight = 0;
-            }
-        }
         if founds {
             plan.beginning = InitialCluster::Founded;
         }
         plan.faults_until += 20 * plan.settings.timeout_ms * 1000;
         let mut world = Self::of(plan, chance, run.mutation, true);
         world.damages.forks = forks;
-        for server in world.servers.values_mut() {
-            server.has_checks = true;
-        }
         world.schedule(100_000, Event::Damage);
         world
     }
@@ -119,7 +112,7 @@ impl World {
 
     fn is_current(&self, node: NodeId) -> bool {
         let running = self.servers[&node].running.as_ref();
-        running.is_some_and(|running| running.peer.is_current() && running.app.zxid > Zxid::ZERO)
+        running.is_some_and(|running| running.peer().is_current() && running.app.zxid > Zxid::ZERO)
     }
 
     fn files_of(&self, node: NodeId) -> Files {
@@ -213,12 +206,6 @@ impl World {
             write_atomically(&disk, &path, &bytes).expect("the disk works");
         }
         self.server(restored).disk = disk;
-    }
-
-    fn keep_away(&mut self, node: NodeId, until: u64) {
-        self.crash(node, CrashOutcome::Everything);
-        self.server(node).away_until = until;
-        self.schedule(until, Event::Start(node));
     }
 
     /// A running node whose state differs from `app`.

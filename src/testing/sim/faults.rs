@@ -1,14 +1,18 @@
 //! Injects faults, ends them, and checks that the ensemble recovers.
 
+use uuid::Uuid;
+
+use crate::clients::Purpose;
 use crate::disk::CrashOutcome;
 use crate::history::{Property, Violation, violated};
 use crate::network::Notice;
 use crate::plan::{Fault, InitialCluster};
 use crate::runner::count;
-use crate::server::Server;
+use crate::server::{Running, Server};
 use crate::world::{Event, World};
 use dohle_base::types::NodeId;
-use dohle_zab::{Change, Peer, Voter};
+use dohle_member::leader_requests::{AddVoter, LeaderRequest, RemoveVoter};
+use dohle_zab::{Peer, Voters};
 
 /// The allowed number of voters.
 const VOTERS: std::ops::RangeInclusive<usize> = 1..=7;
@@ -108,11 +112,9 @@ impl World {
                     && is_responsive(&other)
                     && self.network.is_open(node, other)
                 {
-                    self.network
-                        .connect(node, other, self.now, &mut self.chance);
+                    self.shake_hands(node, other)?;
                 }
             }
-            Fault::Snapshot => self.take_snapshot(node),
             Fault::Reconfigure => {
                 for _ in 0..self.chance.between(1, 3) {
                     self.reconfigure()?;
@@ -165,7 +167,7 @@ impl World {
     fn leader(&mut self) -> Option<NodeId> {
         let leads = |node: &NodeId| {
             let running = self.servers[node].running.as_ref();
-            running.is_some_and(|running| running.peer.is_leading())
+            running.is_some_and(|running| running.peer().is_leading())
         };
         let leaders: Vec<NodeId> = self.nodes().into_iter().filter(leads).collect();
         self.chance.pick(&leaders)
@@ -249,11 +251,11 @@ impl World {
                 .all(|voter| voter.is_none_or(|v| v.directory == Some(directory)));
             // The remaining voters must form a quorum that can remove the node.
             let enough = status.voters.len() > 2 || !status.voters.contains(node);
-            is_recorded && enough && status.durable == status.last_zxid
+            is_recorded && enough && !peer.is_new() && status.durable == status.last_zxid
         };
         let all_know = self.servers.values().all(|server| {
             let running = server.running.as_ref();
-            running.is_some_and(|running| knows(&running.peer))
+            running.is_some_and(|running| knows(running.peer()))
         });
         let others_lost = self.nodes().iter().any(|other| self.is_refused(*other));
         if !all_know || others_lost {
@@ -272,47 +274,91 @@ impl World {
     fn is_refused(&self, node: NodeId) -> bool {
         let directory = self.servers[&node].directory;
         self.servers.values().any(|server| {
-            let voters = server.running.as_ref().map(|r| r.peer.status().voters);
+            let voters = server.running.as_ref().map(|r| r.peer().status().voters);
             let recorded = voters.and_then(|voters| voters.get(node)?.directory);
             recorded.is_some_and(|recorded| recorded != directory)
         })
     }
 
-    /// Simulates an operator who changes the voters at the current leader.
-    pub(crate) fn reconfigure(&mut self) -> Result<(), Violation> {
+    /// Simulates an operator who changes the voters, usually at the leader, and sometimes with the wrong directory id.
+    fn reconfigure(&mut self) -> Result<(), Violation> {
         let nodes = self.nodes();
-        let leader = self.leader();
-        let Some(leader) = leader.filter(|leader| !self.servers[leader].is_busy(self.now)) else {
+        let [any, node] = [(); 2].map(|()| self.chance.pick(&nodes).expect("there are servers"));
+        let at = self
+            .leader()
+            .filter(|_| self.chance.permille(800))
+            .unwrap_or(any);
+        let directory = match self.chance.permille(100) {
+            true => Uuid::from_u64_pair(self.chance.next(), 1),
+            false => self.servers[&node].directory,
+        };
+        if self.servers[&at].is_busy(self.now) {
             return Ok(());
-        };
-        let lost = nodes.iter().copied().find(|node| self.is_refused(*node));
-        let node = lost.or_else(|| self.chance.pick(&nodes));
-        let node = node.expect("there are servers");
-        let directory = self.servers[&node].directory;
-        let Some(running) = self.running(leader) else {
-            return Ok(());
-        };
-        let voters = running.peer.status().voters;
-        let change = match voters.contains(node) {
-            true if voters.len() <= *VOTERS.start() => return Ok(()),
-            true => Change::Remove(node),
-            false if voters.len() >= *VOTERS.end() => return Ok(()),
-            false => {
-                let voter = Voter::at("node", node.0 as u16).with_directory(directory);
-                Change::Add(node, voter)
-            }
-        };
-        let wanted = format!("{change:?}");
-        let changed = running.peer.change_voters(change);
-        let voters = running.peer.voters().clone();
-        let has_quorum = voters.is_quorum(running.connected.iter().copied().chain([leader]));
-        self.note(|| format!("{leader} is asked to {wanted}: {changed:x?}"));
-        count("reconfigurations", u64::from(changed.is_ok()));
-        if changed.is_ok() && !has_quorum {
-            let reason = format!("{leader} accepted {wanted} without a majority of {voters}");
-            return violated(Property::ChangeKeepsQuorum, reason);
         }
-        self.settle(leader)
+        let voters = self.process(at).peer().voters();
+        let is_added = !voters.contains(node);
+        if VOTERS.contains(&(voters.len() + 2 * usize::from(is_added) - 1)) {
+            self.request_change(at, node, is_added, directory);
+        }
+        self.settle(at)
+    }
+
+    pub(crate) fn request_change(
+        &mut self,
+        at: NodeId,
+        node: NodeId,
+        is_added: bool,
+        directory: Uuid,
+    ) {
+        let address = self.servers[&node].address();
+        let request = match is_added {
+            true => LeaderRequest::AddVoter(AddVoter {
+                node,
+                directory,
+                host: address.host,
+                port: address.port,
+            }),
+            false => LeaderRequest::RemoveVoter(RemoveVoter { node, directory }),
+        };
+        // A request that waited for a leader could undo a later one.
+        if self
+            .running(at)
+            .is_some_and(|it| it.member.leader().is_some())
+        {
+            self.note(|| format!("{at} is asked for {request:?}"));
+            self.submit(at, Some(request), Purpose::VoterChange);
+        }
+    }
+
+    /// Call this when `leader` has accepted a change.
+    pub(crate) fn check_change(
+        &mut self,
+        leader: NodeId,
+        voters: &Voters,
+    ) -> Result<(), Violation> {
+        count("reconfigurations", 1);
+        let running = self.process(leader);
+        let hellos = running.connected.values().map(|(_, hello)| hello);
+        let counted = hellos.chain([&running.identity.hello]).filter(|hello| {
+            let recorded = voters.get(hello.node).and_then(|voter| voter.directory);
+            recorded.is_none_or(|recorded| recorded == hello.directory)
+        });
+        if voters.is_quorum(counted.map(|hello| hello.node)) {
+            return Ok(());
+        }
+        let reason = format!("{leader} has accepted {voters} without a majority of them");
+        violated(Property::ChangeKeepsQuorum, reason)
+    }
+
+    pub(crate) fn keep_away(&mut self, node: NodeId, until: u64) {
+        self.crash(node, CrashOutcome::Everything);
+        self.server(node).away_until = until;
+        self.schedule(until, Event::Start(node));
+    }
+
+    pub(crate) fn retire(&mut self, node: NodeId) {
+        self.crash(node, CrashOutcome::Everything);
+        self.server(node).is_retired = true;
     }
 
     /// Ends all faults for the rest of the run.
@@ -334,7 +380,7 @@ impl World {
             server.disk_latency = latency;
             server.paused_until = 0;
             self.network.wake_up(node);
-            self.set_timer(node);
+            self.wake_at(node, self.now);
             self.schedule(self.now, Event::Start(node));
         }
         let nodes = self.nodes();
@@ -355,7 +401,10 @@ impl World {
                 self.healthy_since = Some((self.now, elections));
                 self.schedule(self.now + 6 * timeout, Event::Look);
             }
-            (None, Some((_, before))) if before == elections => self.settled = true,
+            (None, Some((_, before))) if before == elections => {
+                self.check_final_state()?;
+                self.settled = true;
+            }
             (None, Some(_)) => return violated(Property::Progress, "an election for no reason"),
             (Some(what), Some(_)) => {
                 let reason = format!("all was well, and then: {what}");
@@ -365,10 +414,6 @@ impl World {
                 let standings = self.standings();
                 self.note(|| format!("not yet: {what}; {standings}"));
                 self.schedule(self.now + timeout / 4, Event::Look);
-                let is_given = self.plan.beginning == InitialCluster::Given;
-                if is_given && self.nodes().iter().any(|node| self.is_refused(*node)) {
-                    self.schedule(self.now, Event::Reconfigure);
-                }
                 if self.is_quorum_lost() {
                     // Without a quorum, making no progress is correct.
                     self.settled = true;
@@ -376,6 +421,34 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Call this when the ensemble has been healthy for a while.
+    fn check_final_state(&self) -> Result<(), Violation> {
+        let all = self.servers.values().filter_map(|it| it.running.as_ref());
+        let all: Vec<&Running> = all.collect();
+        if let Some(running) = all.iter().find(|it| !it.open.is_empty()) {
+            let reason = format!(
+                "{} has not responded to {:?}",
+                running.peer().id,
+                running.open
+            );
+            return violated(Property::AnsweredOnce, reason);
+        }
+        let first = all[0].member.image().to_snapshot();
+        if all
+            .iter()
+            .any(|it| it.member.image().to_snapshot() != first)
+        {
+            return violated(Property::Agreement, "the metadata images differ");
+        }
+        match self.idle_broker() {
+            Some(node) => violated(
+                Property::Progress,
+                format!("{node} is fenced, or has no lease"),
+            ),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn describe_health(&self) -> String {
@@ -391,7 +464,7 @@ impl World {
             let Some(running) = server.running.as_ref() else {
                 return format!("{node} does not run");
             };
-            let status = running.peer.status();
+            let status = running.peer().status();
             let voters: Vec<String> = status.voters.nodes().map(|v| v.to_string()).collect();
             format!(
                 "{node} is {:?} in {:?} with {:#x} and voters {}",
@@ -406,11 +479,17 @@ impl World {
 
     fn health_problem(&self) -> Option<String> {
         let mut leaders = 0;
-        for (node, server) in &self.servers {
+        for (node, server) in self.servers.iter().filter(|(_, it)| !it.is_retired) {
             let Some(running) = server.running.as_ref() else {
                 return Some(format!("{node} does not run"));
             };
-            leaders += usize::from(running.peer.is_leading());
+            if !running.member.has_joined() {
+                return Some(format!("{node} has not joined"));
+            }
+            if running.open.values().any(|it| *it == Purpose::VoterChange) {
+                return Some(format!("{node} is changing the voters"));
+            }
+            leaders += usize::from(running.peer().is_leading());
             if self.damages.is_forked {
                 if let Some(other) = self.differs_from(&running.app) {
                     return Some(format!("{node} and {other} have different states"));

@@ -5,14 +5,14 @@
 //! second cluster was created and no commit was undone. Otherwise the cluster must recover without an operator.
 
 use crate::disk::CrashOutcome;
-use crate::history::{History, Violation};
+use crate::history::History;
 use crate::plan::InitialCluster;
 use crate::run::Run;
 use crate::runner::{Simulation, count, soak_and_replay};
 use crate::world::{Event, World};
 use dohle_base::types::{NodeId, Zxid};
 use dohle_zab::mutation::Mutation;
-use dohle_zab::{Hello, Peer, Voters};
+use dohle_zab::{Peer, Voters};
 
 /// Mutations and the seeds that detect them, in the same format as in `mutations`.
 pub(crate) const FOUND: &[(Mutation, i32, u64)] = &[
@@ -59,7 +59,7 @@ impl World {
             .values()
             .filter_map(|server| server.running.as_ref());
         let is_first = is_grown && node == NodeId(1) && self.history.is_false_start_of(node);
-        if is_first && running.all(|one| one.peer.is_new()) {
+        if is_first && running.all(|one| one.peer().is_new()) {
             self.history = History::default();
         }
     }
@@ -74,39 +74,6 @@ impl World {
         }
     }
 
-    /// With `InitialCluster::Given`, nodes reject a voter whose disk has changed, as the previous release did. An operator then restores its vote.
-    pub(crate) fn is_blocked_on_port(&self, peer: &Peer, hello: &Hello) -> Option<String> {
-        let recorded = peer.voters().get(hello.node)?.directory?;
-        let is_kept_out =
-            self.plan.beginning == InitialCluster::Given && recorded != hello.directory;
-        is_kept_out.then(|| "its disk is another one".to_owned())
-    }
-
-    /// Passes the other node's hello to `node` when their connection opens.
-    pub(crate) fn meet(&mut self, node: NodeId, other: NodeId) {
-        let hello = self.hello(other);
-        let awaits_peers = self.plan.beginning != InitialCluster::Given;
-        if let Some(running) = self.running(node).filter(|_| awaits_peers) {
-            running.peer.meet(&hello);
-            running.hellos.insert(other, hello);
-        }
-    }
-
-    /// Notifies whichever of the two nodes is running that the other is unreachable.
-    pub(crate) fn miss(&mut self, a: NodeId, b: NodeId) -> Result<(), Violation> {
-        if self.plan.beginning == InitialCluster::Given {
-            return Ok(());
-        }
-        for (at, other) in [(a, b), (b, a)] {
-            let is_busy = self.servers[&at].is_busy(self.now);
-            if let Some(running) = self.running(at).filter(|_| !is_busy) {
-                running.peer.miss(other, None);
-                self.settle(at)?;
-            }
-        }
-        Ok(())
-    }
-
     /// Replaces a node's disk with an empty one, or with one that it had before.
     ///
     /// No vote is bound to a disk until another voter's history records every voter's disk, so nothing is replaced before then. A node that is configured as
@@ -115,7 +82,7 @@ impl World {
         let others = self.servers.iter().filter(|(other, _)| **other != node);
         let mut peers = others.filter_map(|(_, server)| server.running.as_ref());
         let is_kept = peers.any(|running| {
-            let peer = &running.peer;
+            let peer = running.peer();
             let mut voters = peer.voters_applied().iter();
             peer.delivered() > Zxid::ZERO
                 && peer.is_voter()
@@ -141,7 +108,7 @@ impl World {
     /// Whether a history exists, but too few voters still have their disks to form a quorum. The list of voters is that of the most up-to-date voter.
     pub(crate) fn is_quorum_lost(&self) -> bool {
         let peers = self.servers.values().filter_map(|s| s.running.as_ref());
-        let peers: Vec<&Peer> = peers.map(|running| &running.peer).collect();
+        let peers: Vec<&Peer> = peers.map(|running| running.peer()).collect();
         let has_all_disks = self.servers.values().all(|server| server.shelf.is_empty());
         if self.plan.beginning == InitialCluster::Given
             || has_all_disks

@@ -38,7 +38,11 @@ pub(crate) enum Property {
     CurrentReads,
     /// A request is applied once, however often it is sent.
     AppliedOnce,
-    /// A leader accepts a change of the voters only while it is connected to a majority of the new voters.
+    /// Every request gets one response, and needs no timeout for that while a leader exists.
+    AnsweredOnce,
+    /// A broker's lease has ended when another node applies its fencing.
+    LeaseExcludesFencing,
+    /// A leader accepts a change of the voters only while it is connected to a majority of the new voters, each with the disk that the change names.
     ChangeKeepsQuorum,
     /// Once the faults end, a leader is elected, all nodes converge, and requests get responses.
     Progress,

@@ -1,11 +1,9 @@
-//! A deterministic, single-threaded simulation of an ensemble. It runs the real peers and the real log on a virtual clock, network and disk.
+//! A deterministic, single-threaded simulation of an ensemble. It runs the production `Member` and log on a virtual clock, network and disk.
 //!
 //! `world` processes events in order, `faults` injects faults, `history` checks the properties of the ZAB paper, and `run` runs one seed. In
-//! `founding`, the cluster must first bootstrap, and in `refounding` it does so twice.
+//! `founding`, the cluster must first bootstrap, and in `refounding` it does so twice. In `replacements`, it gets new voters.
 //!
 //! The folders have the other simulations, and `runner` runs the seeds of all of them. A seed always produces exactly the same run.
-//!
-//! The driver in `metadata/driver`, with its sockets and threads, is not simulated. A minimal driver replaces it.
 
 #![cfg(test)]
 
@@ -13,6 +11,8 @@ mod app;
 mod balance;
 mod chance;
 mod clients;
+mod clocks;
+mod connections;
 mod damage;
 mod disk;
 mod event_queue;
@@ -22,6 +22,7 @@ mod founding;
 mod groups;
 mod history;
 mod leadership_term;
+mod leases;
 mod links;
 mod metadata;
 mod model;
@@ -29,9 +30,11 @@ mod mutations;
 mod network;
 mod observer_copy;
 mod operator;
+mod outputs;
 mod plan;
 mod refounding;
 mod registry;
+mod replacements;
 mod replication;
 mod run;
 mod runner;

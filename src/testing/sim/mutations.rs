@@ -31,6 +31,18 @@ const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::DeliverBeforeDurable, 3, 9),
 ];
 
+/// The mutations of the member around the peer. `replacements` and `metadata` have more.
+pub(crate) const OF_THE_MEMBER: &[(Mutation, u64, &str)] = &[
+    (Mutation::OvertakenRequestsDropped, 1, "AnsweredOnce"),
+    (Mutation::DuplicatesDecided, 1, "AppliedOnce"),
+    (Mutation::SilenceMeansExit, 1, "LeaseExcludesFencing"),
+    (
+        Mutation::LeaseIgnoresProposedFencing,
+        1,
+        "LeaseExcludesFencing",
+    ),
+];
+
 /// The number of seeds to try before a mutation counts as undetected.
 const SEEDS: u64 = 10_000;
 
@@ -61,4 +73,14 @@ fn every_mutation_is_found() {
         );
     }
     find_all(FOUND, Run::new);
+}
+
+#[test]
+fn every_mutation_of_the_member_is_found() {
+    let run = |seed, mutation| Run {
+        mutation,
+        ..Run::new(seed, 3)
+    };
+    Simulation::searching(SEEDS, &|seed, mutation| run(seed, mutation).play())
+        .detect(OF_THE_MEMBER);
 }

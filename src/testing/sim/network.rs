@@ -20,7 +20,7 @@ pub(crate) enum NetworkEvent<M> {
 /// One direction of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LinkDirection {
-    link: u64,
+    pub(crate) link: u64,
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
 }
@@ -91,8 +91,8 @@ impl<M> Network<M> {
         self.cuts.contains(&(from, to))
     }
 
-    /// Opens a new connection, and closes the existing one, if any.
-    pub(crate) fn connect(&mut self, a: NodeId, b: NodeId, now: u64, chance: &mut Chance) {
+    /// Opens a new connection, and closes the existing one, if any. Returns its number.
+    pub(crate) fn connect(&mut self, a: NodeId, b: NodeId, now: u64, chance: &mut Chance) -> u64 {
         if self.is_open(a, b) {
             let notice = [Notice::Soon, Notice::Never];
             let notices = [(); 2].map(|()| chance.pick(&notice).unwrap_or(Notice::Soon));
@@ -105,6 +105,7 @@ impl<M> Network<M> {
             let way = LinkDirection { link, from, to };
             self.push(way, NetworkEvent::Connected, now, chance);
         }
+        link
     }
 
     /// Refuses a connection between two running nodes. An end that still considers an older connection open sees it close, as after a TCP reset.

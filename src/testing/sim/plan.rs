@@ -4,6 +4,7 @@
 //! single kind of fault.
 
 use crate::chance::Chance;
+use dohle_base::types::NodeId;
 use dohle_zab::Settings;
 
 #[derive(Debug, Clone)]
@@ -12,7 +13,12 @@ pub(crate) struct Plan {
     pub(crate) beginning: InitialCluster,
     pub(crate) voters: i32,
     pub(crate) observers: i32,
+    /// The nodes that register as brokers.
+    pub(crate) brokers: Vec<NodeId>,
     pub(crate) clients: usize,
+    pub(crate) snapshot_after_bytes: u64,
+    /// The probability, in permille, that a node takes another input before it does its work.
+    pub(crate) batching: u64,
     pub(crate) settings: Settings,
     /// The typical network latency, in microseconds.
     pub(crate) latency: u64,
@@ -36,7 +42,7 @@ pub(crate) struct Plan {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum InitialCluster {
-    /// All voters know in advance that they bootstrap together.
+    /// The voters start together. A disk is wiped only while the others can replace it.
     Given,
     /// The voters discover each other as they start. Any disk may be wiped or restored at any time.
     Founded,
@@ -65,13 +71,12 @@ pub(crate) enum Fault {
     SlowDisk,
     Reset,
     Duplicate,
-    Snapshot,
     Reconfigure,
     Wipe,
 }
 
 impl Fault {
-    pub(crate) const ALL: [Fault; 20] = [
+    pub(crate) const ALL: [Fault; 19] = [
         Fault::Kill,
         Fault::PowerCut,
         Fault::PowerCutOfAll,
@@ -89,7 +94,6 @@ impl Fault {
         Fault::SlowDisk,
         Fault::Reset,
         Fault::Duplicate,
-        Fault::Snapshot,
         Fault::Reconfigure,
         Fault::Wipe,
     ];
@@ -128,9 +132,9 @@ impl Plan {
             sync_timeout_ms: timeout_ms * chance.pick(&[4, 15]).unwrap_or(4),
             session_timeout_ms: timeout_ms,
             history_bytes: chance.pick(&[0, 2000, 1 << 20, 1 << 20]).unwrap_or(0),
-            snapshot_chunk_bytes: chance.between(200, 4000) as usize,
+            snapshot_chunk_bytes: chance.between(1000, 20_000) as usize,
             snapshot_window: chance.between(1, 4) as usize,
-            max_snapshot_bytes: 1 << 20,
+            max_snapshot_bytes: 1 << 26,
             last_counter: match chance.below(4) {
                 0 => chance.between(5, 60) as u32,
                 _ => u32::MAX,
@@ -142,20 +146,21 @@ impl Plan {
             0 => 0,
             _ => chance.between(1, 10),
         });
+        let observers = chance.below(if voters == 1 { 1 } else { 3 }) as i32;
+        let brokers = chance.below(2) as i32 * (voters + observers);
         Self {
             beginning: InitialCluster::Given,
             voters,
-            observers: if voters == 1 {
-                0
-            } else {
-                chance.below(3) as i32
-            },
+            observers,
+            brokers: (1..=brokers).map(NodeId).collect(),
+            snapshot_after_bytes: chance.pick(&[500, 5000, 1 << 20, 1 << 20]).unwrap_or(0),
+            batching: chance.pick(&[0, 0, 100, 400]).unwrap_or(0),
             clients: chance.pick(&[1, 3, 8]).unwrap_or(3),
             settings,
             latency: timeout_ms * 1000 / chance.pick(&[1000, 400, 150]).unwrap_or(400),
             disk_latency: timeout_ms * 1000 / chance.pick(&[1000, 100, 20]).unwrap_or(400),
             think_time: timeout_ms * 1000 / chance.pick(&[1, 4, 16]).unwrap_or(4),
-            padding: chance.pick(&[0, 20, 300]).unwrap_or(0),
+            padding: chance.pick(&[0, 0, 20, 300]).unwrap_or(0),
             fault_interval: timeout_ms * 1000 * chance.between(1, 8) / 4,
             faults_until: timeout_ms * 1000 * chance.between(3, 40),
             swinging: chance.below(9) as usize,
@@ -188,17 +193,22 @@ impl Plan {
         Self { beginning, ..plan }
     }
 
-    fn refounded(mut self, chance: &mut Chance) -> Self {
+    pub(crate) fn without(mut self, faults: &[Fault]) -> Self {
         for (fault, weight) in Fault::ALL.iter().zip(&mut self.weights) {
-            if *fault == Fault::Wipe {
+            if faults.contains(fault) {
                 *weight = 0;
             }
         }
+        self
+    }
+
+    fn refounded(self, chance: &mut Chance) -> Self {
         let at = chance.between(self.faults_until / 4, self.faults_until / 2);
+        let observers = self.observers.max(1);
         Self {
             beginning: InitialCluster::Refounded { at },
-            observers: self.observers.max(1),
-            ..self
+            observers,
+            ..self.without(&[Fault::Wipe])
         }
     }
 
@@ -210,17 +220,13 @@ impl Plan {
         while plan.settings.timeout_ms > QUICK_MS {
             plan = Self::new(voters, chance);
         }
-        for (fault, weight) in Fault::ALL.iter().zip(&mut plan.weights) {
-            if *fault == Fault::Wipe {
-                *weight = 0;
-            }
-        }
         Self {
             observers: 0,
+            brokers: Vec::new(),
             clients: 1,
             fault_interval: chance.between(100, 800) * 1000,
             faults_until: u64::MAX / 2,
-            ..plan
+            ..plan.without(&[Fault::Wipe])
         }
     }
 

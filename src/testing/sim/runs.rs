@@ -55,6 +55,11 @@ fn replay() {
     let mut all = Mutation::ALL
         .into_iter()
         .chain([Mutation::FoundingUnmarked, Mutation::LinksJudgedOnce])
+        .chain(
+            crate::mutations::OF_THE_MEMBER
+                .iter()
+                .map(|(mutation, ..)| *mutation),
+        )
         .chain(crate::damage::FOUND.iter().map(|(mutation, ..)| *mutation));
     let mutation = all.find(|m| format!("{m:?}") == name);
     let run = |seed| Run {

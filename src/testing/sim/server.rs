@@ -1,44 +1,48 @@
-//! One node of a simulated ensemble: the real peer, the real log on a simulated disk, and a minimal driver.
-//!
-//! The driver follows the contract in `zab::ready`. It performs writes in order and confirms each when it is durable, sends messages
-//! immediately, and applies committed proposals. It holds responses and reads until their zxid is applied locally, and drops them when an
-//! election begins.
+//! One node of a simulated ensemble: its disk, its clock, and its process, which runs the production `Member` and the production log.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::app::App;
 use crate::chance::Chance;
-use crate::clients::ClientOperation;
+use crate::clients::Purpose;
 use crate::disk::{CrashOutcome, new_disk};
-use crate::history::RequestId;
 use dohle_base::disk::crash::CrashStorage;
-use dohle_base::disk::storage::Storage;
 use dohle_base::state_machine::Tick;
-use dohle_base::types::{NodeId, Zxid};
-use dohle_zab::{Peer, PeerOptions, Persist, Settings, Snapshot, Voters};
-use dohle_zab_log::{Opened, SnapshotWriter, ZabLog, ZabLogError};
+use dohle_base::types::{NodeId, TimestampMs, Zxid};
+use dohle_controller::ConfigSchema;
+use dohle_controller::placement::BrokerWeights;
+use dohle_controller::testing::TwoKeys;
+use dohle_member::{Checks, Host, Identity, Member, Now, Stored, Targets};
+use dohle_zab::{Hello, Peer, Persist, Snapshot, Voter};
+use dohle_zab_log::{Opened, SnapshotWriter, ZabLog};
 
 pub(crate) const DIR: &str = "/data/zab";
 /// Enough for a few batches. The production size is much larger, which is slower to write and tests nothing more.
 const PREALLOCATED_BYTES: usize = 2048;
+/// Clocks run up to this many permille fast.
+const MAX_DRIFT: u64 = 20;
 
 #[derive(Debug)]
 pub(crate) struct Server {
     pub(crate) node: NodeId,
+    /// Distinguishes the addresses that the node has had.
+    pub(crate) port: u16,
     /// The disk's directory id, which changes when the disk is wiped.
     pub(crate) directory: Uuid,
     pub(crate) disk: CrashStorage,
-    /// The cluster mark on this disk, once the node has applied it.
-    pub(crate) founding: Option<u64>,
+    /// The cluster id in the disk's `meta.properties`, once the node has joined.
+    pub(crate) cluster_id: Option<String>,
     /// The disks that were removed from this node, as they were at the time.
-    pub(crate) shelf: Vec<(Uuid, CrashStorage)>,
-    /// The node does not start before this time.
+    pub(crate) shelf: Vec<(Uuid, CrashStorage, Option<String>)>,
+    /// The node does not start before this time, unless the faults have ended.
     pub(crate) away_until: u64,
+    /// The node never starts again.
+    pub(crate) is_retired: bool,
     /// Whether the node verifies its files and its history, as the current release does. If false, it models an earlier release.
     pub(crate) has_checks: bool,
     /// The number of starts.
@@ -52,74 +56,108 @@ pub(crate) struct Server {
     pub(crate) disk_latency: u64,
     /// How far the node's clock is ahead of the simulation's, in milliseconds.
     clock_ahead: u64,
+    /// The node's milliseconds per simulated second.
+    clock_rate: u64,
+}
+
+pub(crate) struct SimulatedHost {
+    pub(crate) chance: RefCell<Chance>,
+    pub(crate) weights: Arc<BrokerWeights>,
+}
+
+impl Host for SimulatedHost {
+    /// A key of `Running::open`.
+    type Waiter = u64;
+
+    fn random(&self) -> u64 {
+        self.chance.borrow_mut().next()
+    }
+
+    fn new_id(&self) -> Uuid {
+        Uuid::from_u64_pair(self.random(), self.random())
+    }
+
+    fn schema(&self) -> &dyn ConfigSchema {
+        &TwoKeys
+    }
+
+    fn broker_weights(&self) -> Arc<BrokerWeights> {
+        Arc::clone(&self.weights)
+    }
 }
 
 /// The state of a node's running process.
-#[derive(Debug)]
 pub(crate) struct Running {
-    pub(crate) peer: Peer,
+    pub(crate) member: Member<SimulatedHost>,
     pub(crate) log: ZabLog,
     pub(crate) app: App,
-    /// The hello that each peer sent when its connection opened.
-    pub(crate) hellos: BTreeMap<NodeId, dohle_zab::Hello>,
-    /// The peers whose connections this node considers open.
-    pub(crate) connected: BTreeSet<NodeId>,
-    /// The writes that are not durable yet. The first is in progress.
-    pub(crate) writes: VecDeque<Persist>,
-    /// The requests that this leader has proposed but not applied.
-    pub(crate) proposed: BTreeMap<RequestId, Zxid>,
-    /// The pending client requests.
-    pub(crate) pending: BTreeMap<u64, ClientRequest>,
-    /// Responses that are sent once their zxid is applied.
-    pub(crate) parked: Vec<(Zxid, ClientRequest)>,
-    pub(crate) taking: Option<PendingSnapshot>,
+    /// The epochs that this process has led.
+    pub(crate) led_epochs: BTreeSet<u32>,
+    pub(crate) targets: Targets,
+    pub(crate) identity: Identity,
+    /// The connections that the member has accepted, with their numbers.
+    pub(crate) connected: BTreeMap<NodeId, (u64, Hello)>,
+    /// The work of the log's thread. The first item is in progress.
+    pub(crate) writes: VecDeque<DiskWork>,
+    pub(crate) taking: Option<(SnapshotWriter, Snapshot)>,
+    /// The requests without a response.
+    pub(crate) open: BTreeMap<u64, Purpose>,
     /// The next wakeup time.
     pub(crate) timer: Option<u64>,
-    /// Whether a peer is waiting for a snapshot.
-    pub(crate) snapshot_wanted: bool,
+    pub(crate) lease_until: Tick,
+    /// Until this time, the process may be fenced during its lease, because one of its connections was reset.
+    pub(crate) is_reset_until: u64,
 }
 
-/// One attempt of a client's request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ClientRequest {
-    pub(crate) client: usize,
-    pub(crate) attempt: u64,
-    pub(crate) operation: ClientOperation,
+impl std::fmt::Debug for Running {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.peer().status().fmt(f)
+    }
 }
 
-/// A snapshot that is being written.
 #[derive(Debug)]
-pub(crate) struct PendingSnapshot {
-    pub(crate) writer: SnapshotWriter,
-    pub(crate) snapshot: Snapshot,
+pub(crate) enum DiskWork {
+    Persist(Persist),
+    BeforeSnapshot(Snapshot),
+    AfterSnapshot(Zxid),
 }
 
 impl Server {
     pub(crate) fn new(node: NodeId, disk_latency: u64, chance: &mut Chance) -> Self {
         Self {
             node,
+            port: node.0 as u16,
             directory: Uuid::from_u64_pair(chance.next(), chance.next()),
             disk: new_disk(),
-            founding: None,
+            cluster_id: None,
             shelf: Vec::new(),
             away_until: 0,
-            has_checks: false,
+            is_retired: false,
+            has_checks: true,
             life: 0,
             running: None,
             paused_until: 0,
             blocks_on_disk: chance.permille(300),
             disk_latency,
             clock_ahead: chance.below(1 << 40),
+            clock_rate: 1000 + chance.between(0, MAX_DRIFT),
         }
     }
 
-    pub(crate) fn tick(&self, now: u64) -> Tick {
-        Tick(self.clock_ahead + now / 1000)
+    pub(crate) fn address(&self) -> Voter {
+        Voter::at("node", self.port)
+    }
+
+    pub(crate) fn clocks(&self, now: u64) -> Now {
+        let tick = Tick(self.clock_ahead + now * self.clock_rate / 1_000_000);
+        let wall = TimestampMs(now as i64 / 1000);
+        let lease = tick;
+        Now { tick, lease, wall }
     }
 
     /// The simulation time at which the node's clock reaches `tick`.
     pub(crate) fn time_of(&self, tick: Tick) -> u64 {
-        tick.0.saturating_sub(self.clock_ahead) * 1000
+        (tick.0.saturating_sub(self.clock_ahead) * 1_000_000).div_ceil(self.clock_rate)
     }
 
     /// Whether the node is paused or blocked, so that its events must wait.
@@ -128,57 +166,27 @@ impl Server {
         now < self.paused_until || self.running.as_ref().is_none_or(blocked)
     }
 
-    /// Loads the node's state from disk, without starting the peer.
-    pub(crate) fn start(
-        &mut self,
-        voters: &Voters,
-        settings: &Settings,
-        awaits_peers: bool,
-        chance: &mut Chance,
-    ) -> Result<&mut Running, String> {
-        self.life += 1;
-        let storage: Arc<dyn Storage> = Arc::new(self.disk.clone());
-        let salt = chance.next() as u32;
-        let opened = ZabLog::open(storage, Path::new(DIR), salt).map_err(|e| e.to_string())?;
+    pub(crate) fn open_log(&self, salt: u32) -> Result<(ZabLog, Stored), String> {
+        let opened = ZabLog::open(Arc::new(self.disk.clone()), Path::new(DIR), salt);
         let Opened {
             mut log,
             recovered,
             snapshot,
-        } = opened;
+        } = opened.map_err(|error| error.to_string())?;
         log.preallocate(PREALLOCATED_BYTES);
-        let app = match snapshot {
-            Some(body) => App::from_snapshot(recovered.snapshot, &body)
-                .ok_or("the snapshot's body is not what was written")?,
-            None => App::default(),
+        let checks = match self.has_checks {
+            true => Some(Checks {
+                suspected_loss: log.track_extent(&recovered).map_err(|e| e.to_string())?,
+                earlier_digests: log.take_earlier_digests(),
+            }),
+            false => None,
         };
-        let options = PeerOptions {
-            directory: Some(self.directory),
-            cluster_id: None,
-            asks: awaits_peers,
-            settings: settings.clone(),
-            seed: chance.next(),
-            ..PeerOptions::new(self.node, voters.clone())
+        let stored = Stored {
+            recovered,
+            snapshot,
+            checks,
         };
-        let suspected_loss = self.has_checks.then(|| log.track_extent(&recovered));
-        let suspected_loss = suspected_loss.transpose().map_err(|e| e.to_string())?;
-        let mut peer = Peer::new(options, recovered).map_err(|e| e.to_string())?;
-        if let Some(suspected_loss) = suspected_loss {
-            peer.enable_checks(suspected_loss, log.take_earlier_digests());
-        }
-        Ok(self.running.insert(Running {
-            peer,
-            log,
-            app,
-            hellos: BTreeMap::new(),
-            connected: BTreeSet::new(),
-            writes: VecDeque::new(),
-            proposed: BTreeMap::new(),
-            pending: BTreeMap::new(),
-            parked: Vec::new(),
-            taking: None,
-            timer: None,
-            snapshot_wanted: false,
-        }))
+        Ok((log, stored))
     }
 
     /// Kills the process. Its pending writes may be partly completed.
@@ -186,7 +194,7 @@ impl Server {
         if let Some(mut running) = self.running.take() {
             if chance.permille(500) {
                 self.disk.fail_after(Some(chance.below(16) as usize));
-                running.write_on();
+                running.finish_writes();
             }
             self.disk = outcome.apply(&self.disk, chance);
         }
@@ -195,83 +203,71 @@ impl Server {
 
     pub(crate) fn wipe(&mut self, chance: &mut Chance) {
         self.crash(CrashOutcome::Nothing, chance);
-        self.shelf.push((
-            self.directory,
-            std::mem::replace(&mut self.disk, new_disk()),
-        ));
-        self.directory = Uuid::from_u64_pair(chance.next(), chance.next());
-        self.founding = None;
-    }
-
-    /// Updates the cluster mark. Call it after applying proposals.
-    pub(crate) fn learn_founding(&mut self) {
-        let applied = || self.running.as_ref()?.app.founding();
-        self.founding = self.founding.or_else(applied);
+        let directory = Uuid::from_u64_pair(chance.next(), chance.next());
+        let removed = self.swap_disk((directory, new_disk(), None));
+        self.shelf.push(removed);
     }
 
     /// Replaces the current disk with the most recently removed one.
     pub(crate) fn put_back(&mut self, chance: &mut Chance) {
         self.crash(CrashOutcome::Nothing, chance);
-        if let Some((directory, disk)) = self.shelf.pop() {
-            let present = std::mem::replace(&mut self.directory, directory);
-            let disk = std::mem::replace(&mut self.disk, disk);
-            self.shelf.insert(0, (present, disk));
+        if let Some(disk) = self.shelf.pop() {
+            let removed = self.swap_disk(disk);
+            self.shelf.insert(0, removed);
         }
+    }
+
+    fn swap_disk(
+        &mut self,
+        (directory, disk, cluster_id): (Uuid, CrashStorage, Option<String>),
+    ) -> (Uuid, CrashStorage, Option<String>) {
+        (
+            std::mem::replace(&mut self.directory, directory),
+            std::mem::replace(&mut self.disk, disk),
+            std::mem::replace(&mut self.cluster_id, cluster_id),
+        )
     }
 }
 
 impl Running {
+    pub(crate) fn new(member: Member<SimulatedHost>, log: ZabLog, app: App) -> Self {
+        Self {
+            identity: member.identity(),
+            member,
+            log,
+            app,
+            led_epochs: BTreeSet::new(),
+            targets: Targets::new(),
+            connected: BTreeMap::new(),
+            writes: VecDeque::new(),
+            taking: None,
+            open: BTreeMap::new(),
+            timer: None,
+            lease_until: Tick(0),
+            is_reset_until: 0,
+        }
+    }
+
+    pub(crate) fn peer(&self) -> &Peer {
+        self.member.peer()
+    }
+
     /// Performs the pending writes until the disk stops.
-    fn write_on(&mut self) {
-        if let Some(taking) = self.taking.take()
-            && taking.writer.write(&taking.snapshot).is_err()
+    pub(crate) fn finish_writes(&mut self) {
+        if let Some((writer, snapshot)) = self.taking.take()
+            && writer.write(&snapshot).is_err()
         {
             return;
         }
-        for persist in &self.writes {
-            if self.log.persist(&persist.writes).is_err() {
+        for work in std::mem::take(&mut self.writes) {
+            let done = match work {
+                DiskWork::Persist(persist) => self.log.persist(&persist.writes),
+                DiskWork::AfterSnapshot(zxid) => self.log.after_snapshot(zxid),
+                DiskWork::BeforeSnapshot(_) => Ok(()),
+            };
+            if done.is_err() {
                 return;
             }
         }
-    }
-
-    /// Starts a snapshot. Later proposals go to a new segment.
-    pub(crate) fn begin_snapshot(&mut self) {
-        self.log.before_snapshot();
-        self.taking = Some(PendingSnapshot {
-            writer: self.log.snapshot_writer(),
-            snapshot: Snapshot {
-                zxid: self.app.zxid,
-                voters: self.peer.voters_at(self.app.zxid).clone(),
-                body: self.app.to_snapshot(),
-            },
-        });
-    }
-
-    pub(crate) fn end_snapshot(&mut self) -> Result<(), ZabLogError> {
-        let Some(taking) = self.taking.take() else {
-            return Ok(());
-        };
-        let written = taking.writer.write(&taking.snapshot);
-        written.expect("the disk works until it crashes");
-        self.log.after_snapshot(taking.snapshot.zxid)
-    }
-
-    /// Drops the requests that were sent to the previous leader.
-    pub(crate) fn clear_pending(&mut self) {
-        self.proposed.clear();
-        self.pending.clear();
-        self.parked.clear();
-    }
-
-    /// Takes the held responses whose zxid has been applied.
-    pub(crate) fn take_parked(&mut self) -> Vec<ClientRequest> {
-        let applied = self.app.zxid;
-        let due = self.parked.extract_if(.., |(zxid, _)| *zxid <= applied);
-        due.map(|(_, request)| request).collect()
-    }
-
-    pub(crate) fn body(&self) -> (Zxid, Bytes) {
-        (self.app.zxid, self.app.to_snapshot())
     }
 }

@@ -1,30 +1,31 @@
 //! The event loop of a simulated ensemble. It processes events in time order, and simultaneous events in random order.
 //!
-//! Each step handles one event: a message, a completed write, a timer, a client action or a fault. All actions that a peer requests are
-//! performed before the next step. Observations go to the history, and the first violation ends the run.
+//! Each step handles one event: a message, a completed write, a timer, a client action or a fault. `outputs` performs what a member
+//! requests. Observations go to the history, and the first violation ends the run.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use uuid::Uuid;
 
-use crate::app::{App, content_of};
+use crate::app::App;
 use crate::chance::Chance;
-use crate::clients::Client;
+use crate::clients::{Client, ClientRequest, Requests};
 use crate::damage::Damages;
 use crate::event_queue::EventQueue;
 use crate::history::{History, Observation, Property, Violation, violated};
-use crate::network::{LinkDirection, Network, NetworkEvent};
+use crate::network::{LinkDirection, Network};
 use crate::plan::{InitialCluster, Plan};
 use crate::refounding::FormerCluster;
 use crate::run::Run;
-use crate::runner::{count, trace};
-use crate::server::{ClientRequest, Running, Server};
-use crate::trace_format::{brief, brief_message, brief_writes};
-use dohle_base::state_machine::Tick;
+use crate::runner::trace;
+use crate::server::{Running, Server, SimulatedHost};
 use dohle_base::types::{NodeId, Zxid};
-use dohle_zab::codec;
+use dohle_controller::testing::{CLUSTER_ID, SETTINGS};
+use dohle_member::{Member, MemberOptions, Now};
 use dohle_zab::mutation::Mutation;
-use dohle_zab::{Event as PeerEvent, Input, Message, Ready, Voter, Voters, Write};
+use dohle_zab::{Hello, Message, Voters};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Event {
@@ -40,7 +41,7 @@ pub(crate) enum Event {
     /// A client's request reaches a node.
     Request(NodeId, ClientRequest),
     /// A snapshot for a waiting learner is ready.
-    SnapshotTaken(NodeId, u64),
+    SnapshotTaken(NodeId, u64, Zxid, Bytes),
     /// A node finishes writing its own snapshot.
     SnapshotWritten(NodeId, u64),
     Fault,
@@ -48,8 +49,6 @@ pub(crate) enum Event {
     Heal(NodeId, NodeId),
     LinkSpeed(NodeId, NodeId, u64),
     DiskSpeed(NodeId, u64),
-    /// Replaces a voter that has lost its disk, or adds or removes a voter.
-    Reconfigure,
     FaultsEnd,
     /// A single node becomes part of a larger ensemble.
     Grow,
@@ -70,15 +69,19 @@ pub(crate) struct World {
     pub(crate) events: EventQueue<Event>,
     pub(crate) network: Network<Message>,
     /// Pairs that will try to connect.
-    connecting: BTreeSet<(NodeId, NodeId)>,
+    pub(crate) connecting: BTreeSet<(NodeId, NodeId)>,
+    /// The hellos in flight, by connection and sender.
+    pub(crate) handshakes: BTreeMap<(u64, NodeId), Hello>,
+    /// What each snapshot stands for, by its digest.
+    pub(crate) snapshots: BTreeMap<u64, App>,
     pub(crate) servers: BTreeMap<NodeId, Server>,
-    /// `ensemble.voters` of every node.
+    /// `ensemble.voters` of every node that starts now.
     pub(crate) configured: Voters,
     pub(crate) history: History,
     pub(crate) former: FormerCluster,
     pub(crate) damages: Damages,
     pub(crate) clients: Vec<Client>,
-    pub(crate) next_request: u64,
+    pub(crate) requests: Requests,
     pub(crate) faults_over: bool,
     /// When all nodes had caught up and all requests had responses, and the number of elections at that time.
     pub(crate) healthy_since: Option<(u64, u64)>,
@@ -108,24 +111,22 @@ impl World {
     pub(crate) fn of(plan: Plan, mut chance: Chance, mutation: Mutation, traced: bool) -> Self {
         let nodes = (1..=plan.voters + plan.observers).map(NodeId);
         let servers = nodes.map(|node| (node, Server::new(node, plan.disk_latency, &mut chance)));
+        let servers = BTreeMap::from_iter(servers);
+        let voters = servers.values().take(plan.voters as usize);
         let mut world = Self {
             now: 0,
             events: EventQueue::new(),
             network: Network::new(plan.latency),
             connecting: BTreeSet::new(),
-            servers: servers.collect(),
-            configured: Voters::new((1..=plan.voters).map(|node| {
-                let voter = match plan.beginning {
-                    InitialCluster::Given => Voter::default(),
-                    _ => Voter::at("node", node as u16),
-                };
-                (NodeId(node), voter)
-            })),
+            handshakes: BTreeMap::new(),
+            snapshots: BTreeMap::new(),
+            configured: Voters::new(voters.map(|server| (server.node, server.address()))),
+            servers,
             history: History::default(),
             former: FormerCluster::default(),
             damages: Damages::default(),
             clients: vec![Client::default(); plan.clients],
-            next_request: 1,
+            requests: Requests::default(),
             faults_over: false,
             healthy_since: None,
             settled: false,
@@ -191,15 +192,27 @@ impl World {
     fn happen(&mut self, event: Event) -> Result<(), Violation> {
         match event {
             Event::Receive(way) => self.receive(way),
-            Event::Written(node, incarnation) => self.written(node, incarnation),
-            Event::Timer(node, incarnation) => self.timer(node, incarnation),
+            Event::Written(node, life)
+            | Event::Timer(node, life)
+            | Event::SnapshotTaken(node, life, ..)
+            | Event::SnapshotWritten(node, life)
+                if self.servers[&node].running.is_none() || self.servers[&node].life != life =>
+            {
+                Ok(())
+            }
+            Event::Written(node, _) => self.written(node),
+            Event::Timer(node, _) => self.timer(node),
             Event::Resume(node) => self.resume(node),
             Event::Start(node) => self.start(node),
             Event::Connect(a, b) => self.connect(a, b),
             Event::Client(client) => self.client(client),
             Event::Request(node, client_request) => self.deliver_request(node, client_request),
-            Event::SnapshotTaken(node, incarnation) => self.snapshot_taken(node, incarnation),
-            Event::SnapshotWritten(node, incarnation) => self.snapshot_written(node, incarnation),
+            Event::SnapshotTaken(node, _, zxid, body) => {
+                let now = self.clocks(node);
+                self.process(node).member.on_snapshot_taken(zxid, body, now);
+                self.settle_soon(node)
+            }
+            Event::SnapshotWritten(node, _) => self.snapshot_written(node),
             Event::Fault => self.fault(),
             Event::Ambush(node) => self.ambush(node),
             Event::Heal(from, to) => {
@@ -215,7 +228,6 @@ impl World {
                 self.server(node).disk_latency = latency;
                 Ok(())
             }
-            Event::Reconfigure => self.reconfigure(),
             Event::FaultsEnd => self.faults_end(),
             Event::Grow => {
                 self.grow();
@@ -238,44 +250,64 @@ impl World {
         self.server(node).running.as_mut()
     }
 
-    pub(crate) fn tick(&self, node: NodeId) -> Tick {
-        self.servers[&node].tick(self.now)
+    /// The process of a node that is known to be running.
+    pub(crate) fn process(&mut self, node: NodeId) -> &mut Running {
+        self.running(node).expect("the node is running")
     }
 
-    /// The node's process, if it is running and has this start count.
-    fn life(&mut self, node: NodeId, incarnation: u64) -> Option<&mut Running> {
-        let server = self.server(node);
-        server
-            .running
-            .as_mut()
-            .filter(|_| server.life == incarnation)
+    pub(crate) fn clocks(&self, node: NodeId) -> Now {
+        self.servers[&node].clocks(self.now)
+    }
+
+    fn options(&mut self, node: NodeId) -> MemberOptions {
+        let is_refounded = matches!(self.plan.beginning, InitialCluster::Refounded { .. });
+        MemberOptions {
+            node,
+            incarnation: Uuid::from_u64_pair(self.chance.next(), self.chance.next()),
+            voters: self.configured_at(node),
+            directory: Some(self.servers[&node].directory),
+            wanted_cluster: is_refounded.then(|| CLUSTER_ID.to_owned()),
+            cluster_id: self.servers[&node].cluster_id.clone(),
+            has_peers: true,
+            listens_as_named: true,
+            settings: SETTINGS,
+            zab: self.plan.settings.clone(),
+            open: Default::default(),
+            mutation_windows: Default::default(),
+            snapshot_after_bytes: self.plan.snapshot_after_bytes,
+        }
     }
 
     fn start(&mut self, node: NodeId) -> Result<(), Violation> {
         let server = &self.servers[&node];
-        let is_away = self.now < server.away_until && !self.faults_over;
+        let is_away = self.now < server.away_until && !self.faults_over || server.is_retired;
         if server.running.is_some() || is_away || self.waits_for_founding(node) {
             return Ok(());
         }
-        let (configured, settings) = (self.configured_at(node), self.plan.settings.clone());
-        let awaits_peers = self.plan.beginning != InitialCluster::Given;
-        let (mut chance, mutation) = (Chance::new(self.chance.next()), self.mutation);
         self.repair(node)?;
-        let started = self
-            .server(node)
-            .start(&configured, &settings, awaits_peers, &mut chance);
-        let (zxid, state, last) = match started {
-            Ok(running) => {
-                running.peer.mutation = mutation;
-                let last = running.peer.last_zxid();
-                (running.app.zxid, running.app.state, last)
-            }
-            Err(reason) => {
-                return violated(Property::Sanity, format!("{node} does not start: {reason}"));
-            }
+        let failed = |reason: String| Violation {
+            property: Property::Sanity,
+            why: format!("{node} does not start: {reason}"),
         };
-        let incarnation = self.servers[&node].life;
-        self.note(|| format!("{node} starts for the {incarnation}. time at {zxid:#x}"));
+        let salt = self.chance.next() as u32;
+        let (log, stored) = self.servers[&node].open_log(salt).map_err(failed)?;
+        let app = match &stored.snapshot {
+            Some(body) => self.decode(node, stored.recovered.snapshot, body)?,
+            None => App::default(),
+        };
+        let host = SimulatedHost {
+            chance: RefCell::new(Chance::new(self.chance.next())),
+            weights: Default::default(),
+        };
+        let member = Member::recover(self.options(node), stored, host);
+        let mut member = member.map_err(|failure| failed(failure.to_string()))?;
+        member.mutate(self.mutation);
+        let (App { zxid, state }, last) = (app, member.peer().last_zxid());
+        member.start(self.clocks(node));
+        let server = self.server(node);
+        server.life += 1;
+        server.running = Some(Running::new(member, log, app));
+        self.note(|| format!("{node} starts at {zxid:#x}"));
         self.forget_false_start(node);
         self.observe(Observation::Started {
             node,
@@ -284,392 +316,47 @@ impl World {
             last,
         })?;
         for other in self.nodes() {
-            if other != node {
-                self.connect_soon(node, other);
-            }
-        }
-        self.input(node, Input::Start)
-    }
-
-    fn resume(&mut self, node: NodeId) -> Result<(), Violation> {
-        if self.now >= self.servers[&node].paused_until {
-            self.note(|| format!("{node} goes on"));
-            self.network.wake_up(node);
-            self.set_timer(node);
-        }
-        Ok(())
-    }
-
-    fn connect(&mut self, a: NodeId, b: NodeId) -> Result<(), Violation> {
-        self.connecting.remove(&(a.min(b), a.max(b)));
-        let up = |node: &NodeId| {
-            let server = &self.servers[node];
-            server
-                .running
-                .is_some()
-                .then_some(self.now >= server.paused_until)
-        };
-        let (Some(a_is_up), Some(b_is_up)) = (up(&a), up(&b)) else {
-            // A node that is down connects when it starts.
-            return self.miss(a, b);
-        };
-        if self.network.is_open(a, b) {
-            return Ok(());
-        }
-        let cut = self.network.is_cut(a, b) || self.network.is_cut(b, a);
-        if !a_is_up || !b_is_up || cut {
-            self.connect_in(10_000, a, b);
-            return self.miss(a, b);
-        }
-        if let Some(refusal) = self.refusal(a, b).or_else(|| self.refusal(b, a)) {
-            count("refusals", 1);
-            self.network.refuse(a, b, self.now, &mut self.chance);
-            self.note(|| format!("{a} and {b} do not connect: {refusal:.60}"));
-            self.connect_in(100_000, a, b);
-            return Ok(());
-        }
-        self.note(|| format!("{a} and {b} connect"));
-        self.network.connect(a, b, self.now, &mut self.chance);
-        Ok(())
-    }
-
-    /// Schedules a connection after the drivers' usual short delay.
-    pub(crate) fn connect_soon(&mut self, a: NodeId, b: NodeId) {
-        self.connect_in(1_000, a, b);
-    }
-
-    /// Schedules a connection after at least `least` microseconds.
-    fn connect_in(&mut self, least: u64, a: NodeId, b: NodeId) {
-        let at = self.now + self.chance.between(least, least * 20);
-        if self.connecting.insert((a.min(b), a.max(b))) {
-            self.schedule(at, Event::Connect(a, b));
-        }
-    }
-
-    fn receive(&mut self, way: LinkDirection) -> Result<(), Violation> {
-        let LinkDirection { from, to, .. } = way;
-        if self.servers[&to].is_busy(self.now) {
-            // The message is delivered when the node wakes up.
-            return Ok(());
-        }
-        let Some(event) = self.network.receive(way, self.now) else {
-            return Ok(());
-        };
-        self.note(|| format!("{to} hears of {from}: {}", brief(&event)));
-        match event {
-            NetworkEvent::Connected => {
-                self.meet(to, from);
-                self.input(to, Input::Connected(from))
-            }
-            NetworkEvent::Message(message) => {
-                count("messages", 1);
-                self.input(to, Input::Message { from, message })
-            }
-            NetworkEvent::Disconnected => {
-                self.connect_soon(to, from);
-                self.input(to, Input::Disconnected(from))
-            }
-        }
-    }
-
-    fn written(&mut self, node: NodeId, incarnation: u64) -> Result<(), Violation> {
-        let Some(running) = self.life(node, incarnation) else {
-            return Ok(());
-        };
-        let Some(persist) = running.writes.pop_front() else {
-            return Ok(());
-        };
-        if let Err(error) = running.log.persist(&persist.writes) {
-            let reason = format!("the log of {node} refuses {:?}: {error}", persist.writes);
-            return violated(Property::Sanity, reason);
-        }
-        let more = !running.writes.is_empty();
-        self.note(|| format!("{node} has written {}", brief_writes(&persist.writes)));
-        if more {
-            self.write(node);
-        } else if self.servers[&node].blocks_on_disk {
-            self.network.wake_up(node);
-        }
-        self.input(node, Input::Durable(persist.receipt))
-    }
-
-    /// Starts the oldest pending write.
-    fn write(&mut self, node: NodeId) {
-        let (incarnation, latency) = (self.servers[&node].life, self.servers[&node].disk_latency);
-        let at = self.now + self.chance.latency(latency);
-        self.schedule(at, Event::Written(node, incarnation));
-    }
-
-    fn timer(&mut self, node: NodeId, incarnation: u64) -> Result<(), Violation> {
-        let now = self.now;
-        let is_busy = self.servers[&node].is_busy(now);
-        let Some(running) = self.life(node, incarnation) else {
-            return Ok(());
-        };
-        match running.timer {
-            // The timer was rescheduled.
-            Some(at) if at > now => return Ok(()),
-            None => return Ok(()),
-            Some(_) => running.timer = None,
-        }
-        if is_busy {
-            // The timer is handled when the node resumes.
-            return Ok(());
-        }
-        self.input(node, Input::Tick)
-    }
-
-    pub(crate) fn set_timer(&mut self, node: NodeId) {
-        let now = self.now;
-        let server = self.server(node);
-        let Some(deadline) = server.running.as_ref().map(|r| r.peer.next_deadline()) else {
-            return;
-        };
-        // Timers fire with a small minimum delay.
-        let at = server.time_of(deadline).max(now + 200);
-        let incarnation = server.life;
-        let Some(running) = server.running.as_mut() else {
-            return;
-        };
-        if running.timer.is_none_or(|before| at < before) {
-            running.timer = Some(at);
-            self.schedule(at, Event::Timer(node, incarnation));
-        }
-    }
-
-    pub(crate) fn input(&mut self, node: NodeId, input: Input) -> Result<(), Violation> {
-        let tick = self.tick(node);
-        if let Some(running) = self.running(node) {
-            match input {
-                Input::Connected(peer) => drop(running.connected.insert(peer)),
-                Input::Disconnected(peer) => drop(running.connected.remove(&peer)),
-                _ => {}
-            }
-            running.peer.step(input, tick);
+            self.connect_soon(node, other);
         }
         self.settle(node)
     }
 
-    /// Performs the peer's requested actions until there are none.
-    pub(crate) fn settle(&mut self, node: NodeId) -> Result<(), Violation> {
-        loop {
-            self.judge_links_again(node);
-            let Some(running) = self.running(node) else {
-                return Ok(());
-            };
-            let (ready, diverged) = (running.peer.ready(), running.peer.take_divergence());
-            if diverged.is_some() {
-                self.on_divergence(node)?;
-            }
-            if ready.is_empty() {
-                break;
-            }
-            self.act(node, ready)?;
-        }
-        self.set_timer(node);
-        Ok(())
-    }
-
-    fn act(&mut self, node: NodeId, ready: Ready) -> Result<(), Violation> {
-        let Ready {
-            persist,
-            send,
-            restore,
-            apply,
-            wants_snapshot,
-            requests,
-            answers,
-            synced,
-            events,
-        } = ready;
-        if events.contains(&PeerEvent::Looking) {
-            self.elections += 1;
-            if let Some(running) = self.running(node) {
-                running.clear_pending();
-            }
-        }
-        if let Some(snapshot) = restore {
-            count("restores", 1);
-            let Some(app) = App::from_snapshot(snapshot.zxid, &snapshot.body) else {
-                let reason = format!("{node} is given a snapshot that nobody made");
-                return violated(Property::Sanity, reason);
-            };
-            let (zxid, state) = (app.zxid, app.state);
-            if let Some(running) = self.running(node) {
-                running.app = app;
-            }
-            self.observe(Observation::Restored { node, zxid, state })?;
-        }
-        for proposal in &apply {
-            if let Some(running) = self.running(node) {
-                running.app.apply(proposal);
-                running.proposed.retain(|_, zxid| *zxid > proposal.zxid);
-            }
-            self.observe(Observation::Delivered {
-                node,
-                zxid: proposal.zxid,
-                content: content_of(proposal),
-            })?;
-        }
-        self.server(node).learn_founding();
-        for event in &events {
-            self.note(|| format!("  {node}: {event:?}"));
-            match event {
-                PeerEvent::Leading { epoch } => {
-                    let epoch = *epoch;
-                    self.observe(Observation::Established { node, epoch })?;
-                }
-                PeerEvent::Violation { by, what } => {
-                    return violated(Property::Sanity, format!("{by} tells {node} {what}"));
-                }
-                _ => {}
-            }
-        }
-        if let Some(persist) = persist {
-            self.observe_broadcasts(node, &persist.writes)?;
-            self.maybe_ambush(node, &persist.writes);
-            let Some(running) = self.running(node) else {
-                return Ok(());
-            };
-            running.writes.push_back(persist);
-            if running.writes.len() == 1 {
-                self.write(node);
-            }
-        }
-        for (to, message) in send {
-            let message = over_the_wire(message)?;
-            self.note(|| format!("  {node} tells {to}: {}", brief_message(&message)));
-            self.network
-                .send(node, to, message, self.now, &mut self.chance);
-        }
-        if wants_snapshot {
-            self.want_snapshot(node);
-        }
-        for request in requests {
-            self.lead(node, request)?;
-        }
-        for (seq, zxid) in answers
-            .into_iter()
-            .map(|answer| (answer.seq, answer.after))
-            .chain(synced)
-        {
-            if let Some(running) = self.running(node)
-                && let Some(client_request) = running.pending.remove(&seq)
-            {
-                running.parked.push((zxid, client_request));
-            }
-        }
-        let due = self.running(node).map(Running::take_parked);
-        for client_request in due.unwrap_or_default() {
-            self.answered(node, client_request)?;
+    fn resume(&mut self, node: NodeId) -> Result<(), Violation> {
+        if self.now >= self.servers[&node].paused_until {
+            self.note(|| format!("{node} resumes"));
+            self.network.wake_up(node);
+            self.wake_at(node, self.now);
         }
         Ok(())
     }
 
-    /// Occasionally injects a fault at the most dangerous moment.
-    fn maybe_ambush(&mut self, node: NodeId, writes: &[Write]) {
-        let promises = writes
-            .iter()
-            .any(|write| !matches!(write, Write::Append(_)));
-        if promises && self.chance.permille(self.plan.ambushes) {
-            let at = self.now + self.chance.below(3 * self.plan.disk_latency);
-            self.schedule(at, Event::Ambush(node));
+    fn timer(&mut self, node: NodeId) -> Result<(), Violation> {
+        let now = self.now;
+        let is_due = self.process(node).timer.take_if(|at| *at <= now).is_some();
+        // A busy node advances when it resumes, or when its write completes.
+        match is_due && !self.servers[&node].is_busy(now) {
+            true => self.settle(node),
+            false => Ok(()),
         }
     }
 
-    /// Records a leader's appends in its own epoch as broadcasts.
-    fn observe_broadcasts(&mut self, node: NodeId, writes: &[Write]) -> Result<(), Violation> {
-        for write in writes {
-            if matches!(write, Write::Truncate(_)) {
-                count("truncations", 1);
-            }
+    pub(crate) fn set_timer(&mut self, node: NodeId) {
+        let server = &self.servers[&node];
+        if let Some(running) = &server.running {
+            // Timers fire with a small minimum delay.
+            let at = server.time_of(running.member.next_deadline());
+            self.wake_at(node, at.max(self.now + 200));
         }
-        let Some(running) = self
-            .running(node)
-            .filter(|running| running.peer.is_leading())
-        else {
-            return Ok(());
-        };
-        let epoch = running.peer.current_epoch();
-        let appended = writes.iter().flat_map(|write| match write {
-            Write::Append(proposals) => proposals.as_slice(),
-            _ => &[],
-        });
-        for proposal in appended.filter(|proposal| proposal.zxid.epoch() == epoch) {
-            self.observe(Observation::Broadcast {
-                node,
-                zxid: proposal.zxid,
-                content: content_of(proposal),
-            })?;
-        }
-        Ok(())
     }
 
-    fn want_snapshot(&mut self, node: NodeId) {
-        let incarnation = self.servers[&node].life;
-        let at = self.now + self.chance.latency(2_000);
+    /// Makes the node advance at this time or earlier.
+    pub(crate) fn wake_at(&mut self, node: NodeId, at: u64) {
+        let life = self.servers[&node].life;
         if let Some(running) = self.running(node)
-            && !std::mem::replace(&mut running.snapshot_wanted, true)
+            && running.timer.is_none_or(|before| at < before)
         {
-            self.schedule(at, Event::SnapshotTaken(node, incarnation));
-        }
-    }
-
-    fn snapshot_taken(&mut self, node: NodeId, incarnation: u64) -> Result<(), Violation> {
-        if self.servers[&node].is_busy(self.now) && self.life(node, incarnation).is_some() {
-            let at = self.now + 5_000;
-            self.schedule(at, Event::SnapshotTaken(node, incarnation));
-            return Ok(());
-        }
-        let Some(running) = self.life(node, incarnation) else {
-            return Ok(());
-        };
-        running.snapshot_wanted = false;
-        let (zxid, body) = running.body();
-        count("snapshots", 1);
-        self.input(node, Input::SnapshotTaken { zxid, body })
-    }
-
-    /// Starts a snapshot, so that the node can trim its log.
-    pub(crate) fn take_snapshot(&mut self, node: NodeId) {
-        let incarnation = self.servers[&node].life;
-        let at = self.now + self.chance.latency(10_000);
-        let Some(running) = self.running(node) else {
-            return;
-        };
-        if running.taking.is_none() && running.app.zxid > Zxid::ZERO {
-            running.begin_snapshot();
-            count("snapshots", 1);
-            self.schedule(at, Event::SnapshotWritten(node, incarnation));
-        }
-    }
-
-    fn snapshot_written(&mut self, node: NodeId, incarnation: u64) -> Result<(), Violation> {
-        let Some(running) = self.life(node, incarnation) else {
-            return Ok(());
-        };
-        match running.end_snapshot() {
-            Ok(()) => Ok(()),
-            Err(error) => {
-                let reason = format!("the log of {node} refuses a snapshot: {error}");
-                violated(Property::Sanity, reason)
-            }
+            running.timer = Some(at);
+            self.schedule(at, Event::Timer(node, life));
         }
     }
 }
-
-/// Encodes and decodes a message.
-fn over_the_wire(message: Message) -> Result<Message, Violation> {
-    let mut bytes = BytesMut::new();
-    codec::encode(&message, &mut bytes);
-    match codec::decode(&mut bytes.freeze()) {
-        Ok(same) if same == message => Ok(same),
-        other => violated(
-            Property::Sanity,
-            format!("{message:?} arrives as {other:?}"),
-        ),
-    }
-}
-
-/// Responses are empty, because only their timing matters.
-pub(crate) const NO_WORDS: Bytes = Bytes::new();

@@ -6,7 +6,7 @@
 //! Brokers that lose power together must be fenced together. Otherwise each would take over from the previous one, and only the last would be known
 //! to have all records. Fencing therefore waits briefly for further failures.
 //!
-//! A new ensemble leader fences the brokers whose connections had already closed. The others must send a message within the timeout, because a hung
+//! A new ensemble leader fences the brokers whose connections closed within the last timeout. The others must send a message within the timeout, because a hung
 //! process keeps its connections open. The previous ensemble leader gets a shorter timeout, reduced by the time for which it was already
 //! unresponsive.
 //!
@@ -31,8 +31,10 @@ const SHARE_OF_LEADER_BEFORE: i64 = 8;
 enum Liveness {
     /// This process is connected.
     Alive(Uuid),
-    /// The node counts as dead from this time, which may be in the future.
+    /// The node closed its connection at this time.
     Gone(Tick),
+    /// The node is unreachable, and counts as dead from this time, which may be in the future.
+    Lost(Tick),
 }
 
 /// One node's view of which other nodes are alive.
@@ -73,11 +75,19 @@ impl Sessions {
 
     /// Called when the peer connection ended without the peer closing it. The peer may be alive and serve its partitions until `until`.
     pub fn on_lost(&mut self, node: NodeId, until: Tick) {
-        self.liveness.insert(node, Liveness::Gone(until));
+        if !matches!(self.liveness.get(&node), Some(Liveness::Gone(_))) {
+            self.liveness.insert(node, Liveness::Lost(until));
+        }
     }
 
     /// Brokers get `timeout_ms` to find the new controller. The previous controller has already been silent for `missed_ms`.
     pub fn on_leading(&mut self, me: NodeId, now: Tick, timeout_ms: i64, missed_ms: i64) {
+        // A broker that only this node could not reach may hold a lease from the previous controller.
+        self.liveness.retain(|_, liveness| match liveness {
+            Liveness::Alive(_) => true,
+            Liveness::Gone(since) => now <= since.plus_ms(timeout_ms),
+            Liveness::Lost(_) => false,
+        });
         self.grace_until = Some(now.plus_ms(timeout_ms));
         let left_ms = timeout_ms.saturating_sub(missed_ms);
         let until = now.plus_ms(left_ms.max(timeout_ms / SHARE_OF_LEADER_BEFORE));
@@ -105,7 +115,7 @@ impl Sessions {
             .liveness
             .values()
             .filter_map(|liveness| match liveness {
-                Liveness::Gone(since) => Some(since.plus_ms(GATHER_MS)),
+                Liveness::Gone(since) | Liveness::Lost(since) => Some(since.plus_ms(GATHER_MS)),
                 Liveness::Alive(_) => None,
             });
         let deadlines = gathered.chain(before).chain([grace_deadline]);
@@ -133,7 +143,7 @@ impl Sessions {
             }
             // Another process of this broker is connected. Its registration will end the previous session, so there is nothing to decide here.
             Some(Liveness::Alive(_)) => None,
-            Some(Liveness::Gone(since)) => (now >= *since).then_some(false),
+            Some(Liveness::Gone(since) | Liveness::Lost(since)) => (now >= *since).then_some(false),
             None => (now >= grace_deadline).then_some(false),
         }
     }
@@ -141,7 +151,7 @@ impl Sessions {
     /// Whether the broker failed less than `GATHER_MS` ago, so that fencing should wait for further failures.
     fn may_fail_with_others(&self, broker: NodeId, now: Tick) -> bool {
         let liveness = self.liveness.get(&broker);
-        matches!(liveness, Some(Liveness::Gone(since)) if now < since.plus_ms(GATHER_MS))
+        matches!(liveness, Some(Liveness::Gone(since) | Liveness::Lost(since)) if now < since.plus_ms(GATHER_MS))
     }
 
     /// The commands that fence dead brokers and unfence live ones. Empty unless this node is the active controller.
@@ -278,6 +288,19 @@ mod tests {
         assert_eq!(changes(&sessions, &image, 5010), [(2, true)]);
         sessions.on_learner(NodeId(2), incarnation(2));
         assert!(changes(&sessions, &image, 5010).is_empty());
+    }
+
+    /// Only this node may have lost the brokers, while the previous controller renewed their leases.
+    #[test]
+    fn a_new_leader_trusts_only_recent_closures() {
+        let image = cluster_of(&[(2, None), (3, None), (4, None)]);
+        let mut sessions = Sessions::default();
+        sessions.on_closed(NodeId(2), Tick(1000));
+        sessions.on_lost(NodeId(3), Tick(9000));
+        sessions.on_closed(NodeId(4), Tick(8900));
+        sessions.on_leading(NodeId(1), Tick(9000), 2000, 0);
+        assert_eq!(changes(&sessions, &image, 10_999), [(4, true)]);
+        assert_eq!(changes(&sessions, &image, 11_000).len(), 3);
     }
 
     /// The broker session timeout may be longer than the ensemble's timeout.

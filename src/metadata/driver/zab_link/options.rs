@@ -19,7 +19,7 @@ pub enum LinkError {
     )]
     Listen {
         address: String,
-        error: std::io::Error,
+        error: io::Error,
     },
     #[error(
         "ensemble.listener: {0} is reachable from other machines, but neither ensemble.secret nor ensemble.tls.* is set, so anybody could \

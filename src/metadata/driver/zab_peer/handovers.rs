@@ -1,38 +1,20 @@
 //! The ensemble's part in a planned change of leader (`partitions/driver/handover.rs`): conditional commands, and drain requests.
 //!
 //! The ensemble's leader relays a drain request to the broker and the response back, so a dedicated controller needs no access to a broker's
-//! listeners for it. The leader keeps no state: the submitter's request stays open until the response arrives, and is repeated after an election.
+//! listeners for it.
 
 use std::collections::BTreeSet;
 
 use futures_util::future::BoxFuture;
-use minicbor::{Decode, Encode};
 
-use super::driver::Driver;
-use super::leader_requests::{LeaderRequest, LeaderResponse, Relayed, Submitter};
 use super::{MetadataHandle, SubmitError};
-use dohle_base::types::{NodeId, Zxid};
+use dohle_base::types::NodeId;
 use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
 use dohle_controller::{Command, Reply};
-use dohle_partition_logic::admission::HandoverId;
+use dohle_member::leader_requests::{HandoverRequest, LeaderRequest, LeaderResponse, Submitter};
 
 /// The maximum number of relayed requests queued for this broker. Further requests are dropped, and their drains time out.
 pub(super) const QUEUED_HANDOVERS: usize = 256;
-
-/// Encoded as CBOR, under the rules of `controller::records`.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct HandoverRequest {
-    #[n(0)]
-    pub terms: Vec<LeadershipTerm>,
-    /// How long to wait for pending produce requests. `None` cancels the handover.
-    #[n(1)]
-    pub drain_ms: Option<u32>,
-    #[n(2)]
-    pub id: HandoverId,
-    /// The last zxid that the submitter has applied. A partition leader that has applied less may not know of its leadership term yet.
-    #[n(3)]
-    pub applied: Zxid,
-}
 
 impl MetadataHandle {
     /// Like `submit`, but the command may end only the leadership terms in `drained`. If it would end others, nothing is changed and the inner error
@@ -46,7 +28,7 @@ impl MetadataHandle {
             if let Some(node) = self.image().too_old_for(&command) {
                 return Err(SubmitError::TooOld(node));
             }
-            let request = LeaderRequest::Command(command, Some(drained));
+            let request = LeaderRequest::Command(command, Some(drained), None);
             match self.call_leader(request).await? {
                 LeaderResponse::Reply(reply) => Ok(Ok(reply)),
                 LeaderResponse::Undrained(reigns) => Ok(Err(reigns)),
@@ -77,41 +59,5 @@ impl MetadataHandle {
         let _ = self
             .call_leader(LeaderRequest::HandoverServed(submitter))
             .await;
-    }
-}
-
-impl Driver {
-    /// Returns whether the broker can receive the request.
-    pub(super) fn relay_handover(&mut self, broker: NodeId, relayed: Relayed) -> bool {
-        let is_reachable = broker == self.options.node || self.peer.is_upgraded_learner(broker);
-        if is_reachable {
-            self.send_answer(
-                broker,
-                0,
-                self.peer.last_zxid(),
-                LeaderResponse::Handover(relayed),
-            );
-        }
-        is_reachable
-    }
-
-    pub(super) fn on_handover_served(&mut self, submitter: Submitter) {
-        let Submitter {
-            node,
-            incarnation,
-            seq,
-        } = submitter;
-        let current = match node == self.options.node {
-            true => Some(self.incarnation),
-            false => self.hellos.get(&node).map(|hello| hello.incarnation),
-        };
-        if current == Some(incarnation) {
-            self.send_answer(
-                node,
-                seq,
-                self.peer.last_zxid(),
-                LeaderResponse::HandoverServed,
-            );
-        }
     }
 }

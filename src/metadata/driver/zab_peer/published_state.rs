@@ -1,6 +1,7 @@
 //! The ZAB peer's state as published to other threads: a recent snapshot, and the nodes that have been voters since startup.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -10,6 +11,7 @@ use crate::zab_link::duplicates::Duplicates;
 use dohle_base::types::NodeId;
 use dohle_controller::placement::BrokerWeights;
 use dohle_controller::releases::ReleaseObstacle;
+use dohle_member::Waiting;
 use dohle_zab::Status;
 
 #[derive(Debug, Default)]
@@ -21,6 +23,9 @@ pub(super) struct Watched {
     /// Set when the peer connections start.
     pub(super) duplicates: OnceLock<Arc<Duplicates>>,
     pub(super) release_obstacle: Mutex<Option<ReleaseObstacle>>,
+    pub(super) waiting: ArcSwapOption<Waiting>,
+    /// This process has been registered as a broker.
+    pub(super) was_registered: AtomicBool,
 }
 
 impl Watched {

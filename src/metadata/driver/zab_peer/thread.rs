@@ -7,9 +7,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::driver::Driver;
 use super::{DriverRequest, Message, State};
-use crate::zab_link::LinkError;
+use crate::zab_link::{LinkError, LinkOptions};
 
 pub(super) struct Channels {
+    /// `None` for a node without peer connections.
+    pub links: Option<LinkOptions>,
     pub events: mpsc::Sender<Message>,
     pub messages: mpsc::Receiver<Message>,
     pub incoming: mpsc::Receiver<DriverRequest>,
@@ -25,20 +27,23 @@ pub(super) fn start(
 ) -> std::io::Result<JoinHandle<()>> {
     let (thread, supervisor) = (
         std::thread::Builder::new().name("zab-peer".into()),
-        driver.supervisor.clone(),
+        driver.io.supervisor.clone(),
     );
     thread.spawn(move || supervisor.run_until_done("metadata", || run(runtime, driver, channels)))
 }
 
 fn run(runtime: Runtime, mut driver: Driver, channels: Channels) {
     let Channels {
+        links,
         events,
         messages,
         incoming,
         linked_sender,
         state_sender,
     } = channels;
-    if let Err(error) = runtime.block_on(driver.link(events)) {
+    if let Some(links) = links
+        && let Err(error) = runtime.block_on(driver.link(links, events))
+    {
         // Release the directory before reporting the error.
         drop(driver);
         // Here and below, the caller may have stopped waiting.
@@ -48,11 +53,11 @@ fn run(runtime: Runtime, mut driver: Driver, channels: Channels) {
     let _ = linked_sender.send(Ok(()));
     // Run the driver as a task, like the connection tasks that wake it. If it were the future passed to `block_on`, tokio would poll all
     // sockets each time before resuming it.
-    let supervisor = driver.supervisor.clone();
+    let supervisor = driver.io.supervisor.clone();
     let served = runtime.spawn(supervisor.until_done("metadata", async move {
         let ended = driver.run(messages, incoming).await;
         // The node cannot continue, and the tasks that depend on the metadata now return.
-        driver.supervisor.begin_shutdown();
+        driver.io.supervisor.begin_shutdown();
         driver.unlink().await;
         (driver, ended)
     }));

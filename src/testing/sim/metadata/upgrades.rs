@@ -3,199 +3,124 @@
 //! After the upgrade, every node must reject another cluster with the same id. The cluster's own nodes must never reject each other, and no node
 //! of the earlier release may receive the mark. Node 1 is a voter without the broker role, and node 4 is a broker without a vote.
 
-use std::collections::BTreeMap;
-
-use uuid::Uuid;
-
-use super::{MetadataWorld, format_cluster, stored_state};
-use crate::app::App;
+use super::{end_of_round, new_world};
 use crate::disk::CrashOutcome;
-use crate::history::RequestId;
-use crate::runner::{Simulation, soak_and_replay};
+use crate::runner::{Check, Simulation, soak_and_replay};
+use crate::server::{DiskWork, Running};
+use crate::world::World;
 use dohle_base::types::NodeId;
-use dohle_controller::command::RegisterBroker;
-use dohle_controller::releases::NEWEST;
-use dohle_controller::testing::registration;
-use dohle_controller::{Command, MetadataImage, Record, founding_mark};
-use dohle_zab::Hello;
+use dohle_controller::Record;
+use dohle_controller::snapshot::decode_records;
 use dohle_zab::admission::is_of_same_founding;
+use dohle_zab::mutation::Mutation;
+use dohle_zab::{Hello, Write};
 
 const BROKERS: [NodeId; 3] = [NodeId(2), NodeId(3), NodeId(4)];
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Mutation {
-    #[default]
-    None,
-    /// Only new clusters get a mark.
-    NoMark,
-    /// Each leader chooses a random mark, as for a new cluster.
-    RandomMark,
-    /// The leader checks only the releases of registered brokers.
-    IgnoreVoterReleases,
+fn run_rounds(world: &mut World, rounds: u64) -> Check {
+    for _ in 0..rounds {
+        let end = end_of_round(world);
+        while world.now < end {
+            world.step().map_err(|violation| violation.to_string())?;
+            check_handshakes(world)?;
+            crash_marking_leader(world);
+        }
+    }
+    Ok(())
 }
 
-struct UpgradeWorld {
-    metadata: MetadataWorld,
-    mutation: Mutation,
-    /// Every mark that was proposed.
-    marks: BTreeMap<RequestId, u64>,
-    /// For each node, its start count and the cluster mark that was in its log at the latest start. That mark may be uncommitted.
-    starts: BTreeMap<NodeId, (u64, Option<u64>)>,
+fn is_writing_mark(running: &Running) -> bool {
+    let Some(DiskWork::Persist(persist)) = running.writes.back() else {
+        return false;
+    };
+    let has_mark = |payload: &[u8]| matches!(decode_records(payload).as_deref(), Ok([Record::Cluster(it)]) if it.founding.is_some());
+    (persist.writes.iter()).any(
+        |write| matches!(write, Write::Append(all) if all.iter().any(|it| has_mark(&it.payload))),
+    )
 }
 
-impl UpgradeWorld {
-    fn is_upgraded(&self, node: NodeId) -> bool {
-        self.metadata.world.servers[&node].has_checks
-    }
-
-    fn upgrade(&mut self, node: NodeId) {
-        self.metadata.world.crash(node, CrashOutcome::Everything);
-        self.metadata.world.server(node).has_checks = true;
-    }
-
-    fn run(&mut self, rounds: u64) -> Result<(), String> {
-        for _ in 0..rounds {
-            let end = self.metadata.end_of_round();
-            while self.metadata.world.now < end {
-                self.metadata.step()?;
-                self.check_handshakes()?;
-            }
-            for leader in self.metadata.leaders() {
-                self.lead(leader)?;
-            }
+/// The leader often stores the mark, and crashes before the proposal reaches another node.
+fn crash_marking_leader(world: &mut World) {
+    for node in world.nodes() {
+        let is_marking = |it: &mut Running| it.peer().is_leading() && is_writing_mark(it);
+        if world.running(node).is_some_and(is_marking)
+            && !world.faults_over
+            && world.chance.permille(400)
+        {
+            world.isolate(node);
+            world.process(node).finish_writes();
+            world.crash(node, CrashOutcome::Everything);
         }
-        Ok(())
     }
+}
 
-    fn lead(&mut self, leader: NodeId) -> Result<(), String> {
-        let image = self.metadata.speculative(leader);
-        if image.cluster_id().is_empty() {
-            return self.metadata.submit(leader, &image, &format_cluster(None));
-        }
-        let must_register = |node: &NodeId| match image.broker(*node) {
-            Some(broker) => broker.reads < NEWEST && self.is_upgraded(*node),
-            None => true,
+fn check_handshakes(world: &World) -> Check {
+    let mut marked: Vec<&Hello> = Vec::new();
+    for (node, server) in &world.servers {
+        let hello = server.running.as_ref().map(|it| &it.identity.hello);
+        let Some(hello) = hello.filter(|hello| hello.founding.is_some()) else {
+            continue;
         };
-        if let Some(node) = BROKERS.into_iter().find(must_register) {
-            let command = Command::RegisterBroker(RegisterBroker {
-                reads: self.is_upgraded(node).then_some(NEWEST),
-                incarnation: Uuid::from_u128(self.metadata.world.chance.next().into()),
-                ..registration(node.0, None)
-            });
-            return self.metadata.submit(leader, &image, &command);
+        if !server.has_checks {
+            return Err(format!("node {node} receives the mark before its upgrade"));
         }
-        match self.is_upgraded(leader) && self.mutation != Mutation::NoMark {
-            true => self.propose_mark(leader, &image),
-            false => Ok(()),
+        if let Some(other) = marked
+            .iter()
+            .find(|it| is_of_same_founding(it, hello).is_err())
+        {
+            return Err(format!(
+                "node {node} rejects node {} of its own cluster",
+                other.node
+            ));
         }
+        marked.push(hello);
     }
+    Ok(())
+}
 
-    /// The leader often crashes before the proposal reaches another node.
-    fn propose_mark(&mut self, leader: NodeId, image: &MetadataImage) -> Result<(), String> {
-        let peer = &self.metadata.running(leader).unwrap().peer;
-        let may_mark = peer.are_voters_upgraded() || self.mutation == Mutation::IgnoreVoterReleases;
-        let directories = peer.voters().iter().map(|(_, voter)| voter.directory);
-        let decided = founding_mark::decide(image, directories).filter(|_| may_mark);
-        let Some(Record::Cluster(mut record)) = decided else {
-            return Ok(());
-        };
-        let world = &mut self.metadata.world;
-        let random = world.chance.next();
-        if self.mutation == Mutation::RandomMark {
-            record.founding = Some(random);
-        }
-        let crashes = !world.faults_over && world.chance.permille(600);
-        if crashes {
-            world.isolate(leader);
-        }
-        let mark = record.founding.unwrap();
-        let request = self
-            .metadata
-            .propose(leader, vec![Record::Cluster(record)])?;
-        self.marks.insert(request, mark);
-        if crashes {
-            self.metadata.world.crash(leader, CrashOutcome::Everything);
-        }
-        Ok(())
-    }
-
-    fn mark_in(&self, state: &App) -> Option<u64> {
-        let mut marks = self.marks.iter();
-        marks.find_map(|(request, mark)| state.done(*request).map(|_| *mark))
-    }
-
-    fn hello(&self, node: NodeId, mark: Option<u64>) -> Hello {
-        Hello {
-            founding: mark,
-            ..self.metadata.world.hello(node)
-        }
-    }
-
-    fn check_handshakes(&mut self) -> Result<(), String> {
-        let mut hellos: Vec<Hello> = Vec::new();
-        for (node, server) in &self.metadata.world.servers {
-            let Some(running) = &server.running else {
-                continue;
-            };
-            if self
-                .starts
-                .get(node)
-                .is_none_or(|(life, _)| *life != server.life)
-            {
-                let stored = self.mark_in(&stored_state(&server.disk));
-                self.starts.insert(*node, (server.life, stored));
-            }
-            let Some(mark) = self.mark_in(&running.app).or(self.starts[node].1) else {
-                continue;
-            };
-            if !server.has_checks {
-                return Err(format!("node {node} receives the mark before its upgrade"));
-            }
-            let own = self.hello(*node, Some(mark));
-            let mut others = hellos.iter();
-            if let Some(other) = others.find(|it| is_of_same_founding(it, &own).is_err()) {
-                return Err(format!(
-                    "node {node} rejects node {} of its own cluster",
-                    other.node
-                ));
-            }
-            hellos.push(own);
-        }
-        Ok(())
-    }
-
-    fn admits_another_cluster(&self, node: NodeId) -> bool {
-        let own = self.hello(node, self.metadata.committed(node).founding());
+fn admits_another_cluster(world: &World, node: NodeId) -> bool {
+    world.servers[&node].running.as_ref().is_none_or(|running| {
         let stranger = Hello {
             node: NodeId(9),
-            ..self.hello(node, Some(1))
+            founding: Some(1),
+            ..running.identity.hello.clone()
         };
-        is_of_same_founding(&stranger, &own).is_ok()
-    }
+        is_of_same_founding(&stranger, &running.identity.hello).is_ok()
+    })
 }
 
-fn run(seed: u64, mutation: Mutation) -> Result<(), String> {
-    let mut world = UpgradeWorld {
-        metadata: MetadataWorld::new(seed, 1),
-        mutation,
-        marks: BTreeMap::new(),
-        starts: BTreeMap::new(),
+fn run(seed: u64, mutation: Mutation) -> Check {
+    let world = &mut new_world(seed, 1, &BROKERS, mutation);
+    (world.servers.values_mut()).for_each(|server| server.has_checks = false);
+    let mut remaining = world.nodes();
+    run_rounds(world, 30)?;
+    // The leader knows a broker's release only from its registration.
+    let is_registered = |world: &World| {
+        let mut all = world.servers.values().filter_map(|it| it.running.as_ref());
+        all.any(|it| it.member.image().brokers().count() == BROKERS.len())
     };
-    let nodes = world.metadata.world.nodes();
-    let mut remaining = nodes.clone();
-    world.run(30)?;
-    while !remaining.is_empty() {
-        let chance = &mut world.metadata.world.chance;
-        let node = remaining.remove(chance.below(remaining.len() as u64) as usize);
-        let rounds = chance.between(1, 25);
-        world.upgrade(node);
-        world.run(rounds)?;
+    for _ in 0..200 {
+        run_rounds(world, u64::from(!is_registered(world)))?;
     }
-    world.run(40)?;
-    world.metadata.world.end_faults();
+    if !is_registered(world) {
+        return Ok(());
+    }
+    while !remaining.is_empty() {
+        let node = remaining.remove(world.chance.below(remaining.len() as u64) as usize);
+        let rounds = world.chance.between(1, 25);
+        world.crash(node, CrashOutcome::Everything);
+        world.server(node).has_checks = true;
+        run_rounds(world, rounds)?;
+    }
+    run_rounds(world, 40)?;
+    world.end_faults();
     for _ in 0..20 {
-        world.run(5)?;
-        if !nodes.iter().any(|node| world.admits_another_cluster(*node)) {
+        run_rounds(world, 5)?;
+        if !world
+            .servers
+            .keys()
+            .any(|node| admits_another_cluster(world, *node))
+        {
             return Ok(());
         }
     }
@@ -225,6 +150,6 @@ fn every_mutation_is_found() {
     SIMULATION.detect(&[
         (Mutation::NoMark, 1, "another cluster"),
         (Mutation::RandomMark, 10, "its own cluster"),
-        (Mutation::IgnoreVoterReleases, 14, "before its upgrade"),
+        (Mutation::MarkIgnoresVoters, 14, "before its upgrade"),
     ]);
 }

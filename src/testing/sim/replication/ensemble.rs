@@ -99,7 +99,9 @@ impl Ensemble {
         let is_down = server.running.is_none() && server.life > 0;
         match &server.running {
             _ if is_running && (!is_known || is_down) => Process::Gone,
-            Some(running) if !is_running && running.peer.is_current() => Process::New(server.life),
+            Some(running) if !is_running && running.peer().is_current() => {
+                Process::New(server.life)
+            }
             _ => Process::Same,
         }
     }

@@ -1,17 +1,17 @@
-//! Requests to the leader's driver and their responses: controller commands and operations on the ensemble itself. Both are sent between
+//! Requests to the ensemble's leader and their responses: controller commands and operations on the ensemble itself. Both are sent between
 //! nodes (ZAB's REQUEST) and follow the encoding rules of `controller::records`.
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
-use super::handovers::HandoverRequest;
-use super::{MetadataHandle, SubmitError};
-use dohle_base::types::{NodeId, TimestampMs, Zxid};
+use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
 use dohle_controller::records::uuid_bytes;
+use dohle_partition_logic::admission::HandoverId;
 use dohle_zab::{Status, Voters};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -19,11 +19,17 @@ use dohle_zab::{Status, Voters};
     clippy::large_enum_variant,
     reason = "almost every request is a command"
 )]
-pub(super) enum LeaderRequest {
+pub enum LeaderRequest {
     /// A controller command. If a set of drained leadership terms is given, the command may end no other terms (`controller::handover`). Earlier
     /// releases ignore the set.
+    ///
+    /// With `Some(true)`, a later command has overtaken this one in a failover, so it may no longer change anything. Earlier releases ignore that too.
     #[n(0)]
-    Command(#[n(0)] Command, #[n(1)] Option<BTreeSet<LeadershipTerm>>),
+    Command(
+        #[n(0)] Command,
+        #[n(1)] Option<BTreeSet<LeadershipTerm>>,
+        #[n(2)] Option<bool>,
+    ),
     #[n(1)]
     DescribeQuorum,
     #[n(2)]
@@ -39,7 +45,7 @@ pub(super) enum LeaderRequest {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(super) enum LeaderResponse {
+pub enum LeaderResponse {
     #[n(0)]
     Reply(#[n(0)] Reply),
     /// With the leader's wall clock in milliseconds, which earlier releases omit and ignore.
@@ -56,26 +62,47 @@ pub(super) enum LeaderResponse {
     Handover(#[n(0)] Relayed),
     #[n(5)]
     HandoverServed,
+    /// Nothing was proposed, because an overtaken command would have changed something.
+    #[n(6)]
+    Overtaken,
+    /// The request or the response is of a later release.
+    #[n(7)]
+    Unsupported,
+}
+
+/// A request to a broker in a planned change of leader (`partitions/driver/handover.rs`).
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct HandoverRequest {
+    #[n(0)]
+    pub terms: Vec<LeadershipTerm>,
+    /// How long to wait for pending produce requests. `None` cancels the handover.
+    #[n(1)]
+    pub drain_ms: Option<u32>,
+    #[n(2)]
+    pub id: HandoverId,
+    /// The last zxid that the submitter has applied. A partition leader that has applied less may not know of its leadership term yet.
+    #[n(3)]
+    pub applied: Zxid,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(super) struct Relayed {
+pub struct Relayed {
     #[n(0)]
-    pub(super) submitter: Submitter,
+    pub submitter: Submitter,
     #[n(1)]
-    pub(super) request: HandoverRequest,
+    pub request: HandoverRequest,
 }
 
 /// Identifies the open request that waits for a broker's response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct Submitter {
     #[n(0)]
-    pub(super) node: NodeId,
+    pub(crate) node: NodeId,
     #[n(1)]
     #[cbor(with = "uuid_bytes")]
-    pub(super) incarnation: Uuid,
+    pub(crate) incarnation: Uuid,
     #[n(2)]
-    pub(super) seq: u64,
+    pub(crate) seq: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -140,19 +167,52 @@ pub struct QuorumMember {
     pub silent_ms: Option<u64>,
 }
 
-impl MetadataHandle {
-    /// Like `describe_quorum`, with the leader's wall clock if its release reports it.
-    pub async fn quorum_and_clock(&self) -> Result<(Quorum, Option<TimestampMs>), SubmitError> {
-        match self.call_leader(LeaderRequest::DescribeQuorum).await? {
-            LeaderResponse::Quorum(quorum, wall_ms) => Ok((quorum, wall_ms.map(TimestampMs))),
-            _ => Err(SubmitError::Misunderstood),
-        }
+/// A reusable buffer for encoding values of unknown length. Each result is then copied to an allocation of its exact size.
+#[derive(Default)]
+pub(crate) struct Scratch(Vec<u8>);
+
+impl Scratch {
+    /// A buffer that has grown beyond this size is not kept.
+    const KEPT_BYTES: usize = 64 << 10;
+
+    pub(crate) fn encoded(&mut self, encode: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+        encode(&mut self.0);
+        let encoded = Bytes::copy_from_slice(&self.0);
+        self.0.clear();
+        self.0.shrink_to(Self::KEPT_BYTES);
+        encoded
+    }
+}
+
+impl LeaderRequest {
+    pub fn command(command: Command) -> Self {
+        Self::Command(command, None, None)
+    }
+
+    /// A handover stays open while later commands commit, and never enters the log. It is therefore exempt from duplicate detection.
+    pub(crate) fn is_handover(&self) -> bool {
+        matches!(self, Self::Handover(..) | Self::HandoverServed(_))
+    }
+
+    /// A request is valid only for the process that has sent it.
+    pub(crate) fn to_payload(&self, incarnation: Uuid, scratch: &mut Scratch) -> Bytes {
+        scratch.encoded(|bytes| {
+            bytes.extend_from_slice(incarnation.as_bytes());
+            // Writing to a `Vec` cannot fail.
+            let _ = minicbor::encode(self, bytes);
+        })
+    }
+
+    pub(crate) fn from_payload(payload: &[u8]) -> Option<(Uuid, Self)> {
+        let (incarnation, encoded) = payload.split_at_checked(16)?;
+        let incarnation = Uuid::from_slice(incarnation).ok()?;
+        Some((incarnation, minicbor::decode(encoded).ok()?))
     }
 }
 
 impl Quorum {
     /// Built from the leader's own status. `ensemble.voters` takes precedence over the log for the address of a voter that has moved.
-    pub(super) fn of(
+    pub(crate) fn of(
         status: &Status,
         named: &Voters,
         now: dohle_base::state_machine::Tick,
@@ -226,5 +286,36 @@ mod tests {
         let quorum = Quorum::of(&status, &at(["", "c"]), Tick(0));
         let hosts = quorum.members.iter().map(|member| member.host.as_str());
         assert_eq!(hosts.collect::<Vec<_>>(), ["a", "c"]);
+    }
+
+    #[test]
+    fn a_planned_command_is_compatible_with_the_previous_release() {
+        #[derive(Debug, PartialEq, minicbor::Encode, minicbor::Decode)]
+        enum Previous {
+            #[n(0)]
+            Command(#[n(0)] Command),
+        }
+        let command = || Command::RebalanceLeaders(1);
+        let planned = minicbor::to_vec(LeaderRequest::Command(
+            command(),
+            Some(BTreeSet::new()),
+            Some(true),
+        ))
+        .unwrap();
+        let read: Previous = minicbor::decode(&planned).unwrap();
+        assert_eq!(read, Previous::Command(command()));
+        let previous = minicbor::to_vec(read).unwrap();
+        let read: LeaderRequest = minicbor::decode(&previous).unwrap();
+        assert_eq!(read, LeaderRequest::command(command()));
+    }
+
+    #[test]
+    fn a_long_command_does_not_keep_its_memory() {
+        let mut scratch = Scratch::default();
+        let long = scratch.encoded(|bytes| bytes.resize(8 << 20, 1));
+        assert_eq!(long.len(), 8 << 20);
+        assert!(scratch.0.capacity() <= Scratch::KEPT_BYTES);
+        let short = scratch.encoded(|bytes| bytes.extend(b"short"));
+        assert_eq!(&short[..], b"short");
     }
 }

@@ -5,20 +5,39 @@
 //!
 //! A response is accepted once this node has applied everything that the leader decided before sending it. If the leader fails before then, the
 //! response is discarded, because the state that it was based on may be lost.
+//!
+//! The log has only commands that have changed something. So the next leader takes a command for a duplicate if a later one is in the log, and does
+//! not respond. This node notices that when it applies the later command, and sends the *overtaken* command again under a new number.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::OpenLimits;
-use super::leader_requests::{LeaderRequest, LeaderResponse};
+use crate::leader_requests::{LeaderRequest, LeaderResponse};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::Zxid;
 
 /// The total size limit of open commands, as a multiple of the limit for one command.
 const MAX_LARGEST_COMMANDS: usize = 8;
+
+/// `ensemble.open.requests` and `ensemble.request.max.bytes`. Callers wait while the number of open requests is at its limit. A command that exceeds
+/// the size limit is rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OpenLimits {
+    pub requests: usize,
+    pub request_bytes: usize,
+}
+
+impl Default for OpenLimits {
+    fn default() -> Self {
+        Self {
+            requests: 4096,
+            request_bytes: 8 << 20,
+        }
+    }
+}
 
 #[derive(Debug)]
 struct Waiting<T> {
@@ -31,10 +50,12 @@ struct Waiting<T> {
     answer: Option<LeaderResponse>,
     /// A leader has proposed this change of voters.
     was_granted: bool,
+    /// An earlier leader may have decided the command under this number.
+    is_resent: bool,
 }
 
 #[derive(Debug)]
-pub(super) struct Requests<T> {
+pub(crate) struct Requests<T> {
     last_seq: u64,
     waiting: BTreeMap<u64, Waiting<T>>,
     /// Replies that wait for this node to apply a zxid. The zxids never decrease.
@@ -47,7 +68,7 @@ pub(super) struct Requests<T> {
 }
 
 impl<T> Requests<T> {
-    pub(super) fn new(limits: OpenLimits) -> Self {
+    pub(crate) fn new(limits: OpenLimits) -> Self {
         Self {
             limits,
             bytes: 0,
@@ -59,13 +80,13 @@ impl<T> Requests<T> {
     }
 
     /// Whether another request may be submitted.
-    pub(super) fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         self.waiting.len() < self.limits.requests
             && self.bytes <= (MAX_LARGEST_COMMANDS - 1) * self.limits.request_bytes
     }
 
     /// Returns the waiter `to` to the caller if the command is too large.
-    pub(super) fn enqueue(
+    pub(crate) fn enqueue(
         &mut self,
         command: LeaderRequest,
         payload: Bytes,
@@ -85,6 +106,7 @@ impl<T> Requests<T> {
             sent: false,
             answer: None,
             was_granted: false,
+            is_resent: false,
         };
         self.waiting.insert(self.last_seq, waiting);
         Ok(())
@@ -96,12 +118,12 @@ impl<T> Requests<T> {
         Some(waiting)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
     /// Returns the unsent requests in order, and marks them as sent.
-    pub(super) fn take_unsent(&mut self) -> Vec<(u64, Arc<LeaderRequest>, Bytes)> {
+    pub(crate) fn take_unsent(&mut self) -> Vec<(u64, Arc<LeaderRequest>, Bytes)> {
         let unsent = self.waiting.range_mut(self.unsent..);
         let taken = unsent
             .filter(|(_, waiting)| !waiting.sent)
@@ -115,9 +137,9 @@ impl<T> Requests<T> {
     }
 
     /// Called when the leader is lost or replaced.
-    pub(super) fn on_leader_gone(&mut self) {
+    pub(crate) fn on_leader_gone(&mut self) {
         for waiting in self.waiting.values_mut() {
-            waiting.sent = false;
+            waiting.is_resent |= std::mem::take(&mut waiting.sent);
             waiting.answer = None;
         }
         self.answered.clear();
@@ -125,7 +147,7 @@ impl<T> Requests<T> {
     }
 
     /// Handles the leader's reply to a command that changed nothing.
-    pub(super) fn on_answer(&mut self, seq: u64, after: Zxid, reply: LeaderResponse) {
+    pub(crate) fn on_answer(&mut self, seq: u64, after: Zxid, reply: LeaderResponse) {
         if let Some(waiting) = self.waiting.get_mut(&seq).filter(|waiting| waiting.sent) {
             let granted = LeaderResponse::VotersChanged(Ok(()));
             waiting.was_granted |= reply == granted;
@@ -143,12 +165,12 @@ impl<T> Requests<T> {
     }
 
     /// Called once the command is applied to the image.
-    pub(super) fn on_committed(&mut self, seq: u64) -> Option<T> {
+    pub(crate) fn on_committed(&mut self, seq: u64) -> Option<T> {
         self.remove(seq).map(|waiting| waiting.to)
     }
 
     /// Called once everything up to `applied` is in the image.
-    pub(super) fn on_applied(&mut self, applied: Zxid) -> Vec<(T, LeaderResponse)> {
+    pub(crate) fn on_applied(&mut self, applied: Zxid) -> Vec<(T, LeaderResponse)> {
         let mut due = Vec::new();
         while let Some((_, seq)) = self.answered.pop_front_if(|(after, _)| *after <= applied) {
             if let Some(waiting) = self.remove(seq)
@@ -160,13 +182,40 @@ impl<T> Requests<T> {
         due
     }
 
+    /// Called after `on_applied`, with the number of the last command in the image. Commands take effect in the order of their submission, so an
+    /// overtaken one may only repeat its response.
+    pub(crate) fn renumber_overtaken(
+        &mut self,
+        last_applied: u64,
+        mut encode: impl FnMut(&LeaderRequest) -> Bytes,
+    ) {
+        let overtaken = self.waiting.range(..last_applied).filter(|(_, waiting)| {
+            waiting.is_resent && waiting.answer.is_none() && !waiting.command.is_handover()
+        });
+        for seq in Vec::from_iter(overtaken.map(|(seq, _)| *seq)) {
+            // Keep the deadlines in the order of the numbers.
+            let latest = self.waiting.values().next_back().map(|last| last.deadline);
+            let (Some(mut waiting), Some(deadline)) = (self.remove(seq), latest) else {
+                continue;
+            };
+            if let LeaderRequest::Command(.., is_overtaken) = Arc::make_mut(&mut waiting.command) {
+                *is_overtaken = Some(true);
+            }
+            waiting.payload = encode(&waiting.command);
+            (waiting.sent, waiting.is_resent, waiting.deadline) = (false, false, deadline);
+            self.last_seq += 1;
+            self.bytes += waiting.payload.len();
+            self.waiting.insert(self.last_seq, waiting);
+        }
+    }
+
     /// Called when a snapshot has replaced the proposals up to command `seq`. The replies to those commands are unknown.
-    pub(super) fn on_skipped(&mut self, seq: u64) -> Vec<T> {
+    pub(crate) fn on_skipped(&mut self, seq: u64) -> Vec<T> {
         let skipped: Vec<u64> = self.waiting.range(..=seq).map(|(seq, _)| *seq).collect();
         self.take(skipped)
     }
 
-    pub(super) fn expired(&mut self, now: Tick) -> Vec<T> {
+    pub(crate) fn expired(&mut self, now: Tick) -> Vec<T> {
         // Later requests have later deadlines.
         let expired = self.waiting.iter();
         let expired = expired
@@ -182,7 +231,7 @@ impl<T> Requests<T> {
     }
 
     /// The oldest request expires first, because all have the same timeout.
-    pub(super) fn next_deadline(&self) -> Option<Tick> {
+    pub(crate) fn next_deadline(&self) -> Option<Tick> {
         self.waiting.values().next().map(|waiting| waiting.deadline)
     }
 }
@@ -228,6 +277,20 @@ mod tests {
         requests.on_leader_gone();
         assert_eq!(seqs(&mut requests), [2, 3, 4]);
         assert_eq!(requests.on_committed(1), None, "it is answered once");
+    }
+
+    #[test]
+    fn a_command_that_changed_nothing_is_sent_again_behind_a_later_one() {
+        let mut requests = requests(&["changed nothing", "in the log", "later"]);
+        seqs(&mut requests);
+        requests.on_leader_gone();
+        assert_eq!(seqs(&mut requests), [1, 2, 3]);
+        assert_eq!(requests.on_committed(2), Some("in the log"));
+        requests.renumber_overtaken(2, |_| Bytes::new());
+        assert_eq!(seqs(&mut requests), [4]);
+        requests.on_answer(4, Zxid::new(2, 1), reply());
+        let due = requests.on_applied(Zxid::new(2, 1));
+        assert_eq!(due, [("changed nothing", reply())]);
     }
 
     #[test]

@@ -1,8 +1,7 @@
 //! The metadata formats that this node's peers can read. A dedicated controller has no registration, so only its greeting shows its release.
 //!
-//! The metadata thread owns this state. Every node connects to every voter, and remembers a voter's last greeting while that voter is down.
+//! Every node connects to every voter, and remembers a voter's last greeting while that voter is down.
 
-use super::MetadataHandle;
 use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
@@ -10,7 +9,7 @@ use dohle_controller::releases::{QUORUM_ACKS, ReleaseObstacle};
 use dohle_zab::Voters;
 
 #[derive(Default)]
-pub(super) struct PeerFormats {
+pub(crate) struct PeerFormats {
     /// `None` for a release that announces no format.
     formats: SmallMap<NodeId, Option<u32>>,
     /// The cluster already uses quorum sets, so a voter that has been down since this node's start does not disable them.
@@ -19,12 +18,12 @@ pub(super) struct PeerFormats {
 
 impl PeerFormats {
     /// A greeting is the first message of a connection, so the format is known after any message.
-    pub(super) fn on_message(&mut self, from: NodeId, format: Option<u32>) {
+    pub(crate) fn on_message(&mut self, from: NodeId, format: Option<u32>) {
         self.formats.insert(from, format);
     }
 
     /// The node without a broker registration that prevents quorum sets. Forgets the disconnected nodes that are not voters.
-    pub(super) fn check(
+    pub(crate) fn check(
         &mut self,
         image: &MetadataImage,
         me: NodeId,
@@ -45,13 +44,6 @@ impl PeerFormats {
             .nodes()
             .find(|node| needs_proof(*node) && !self.formats.contains_key(node))?;
         (!self.has_seen_sets).then_some(ReleaseObstacle::Unknown(unknown))
-    }
-}
-
-impl MetadataHandle {
-    /// The dedicated controller that prevents quorum sets. The active controller may know a release that this node does not.
-    pub fn release_obstacle(&self) -> Option<ReleaseObstacle> {
-        *self.status.release_obstacle.lock()
     }
 }
 

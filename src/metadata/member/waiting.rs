@@ -17,20 +17,9 @@ pub struct Waiting {
     why: &'static str,
     missing: Vec<MissingVoter>,
     /// How long there has been no leader.
-    pub(super) seconds: u64,
+    pub(crate) seconds: u64,
     /// The cluster has either continued without this node or stalled.
-    pub(super) is_cut_off: bool,
-}
-
-/// The state of this node's contact with its cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Contact {
-    #[default]
-    Kept,
-    /// No contact with the ensemble's leader. Either this node's partitions have new leaders, or there is no quorum and their ISRs cannot shrink.
-    Lost,
-    /// The ensemble's leader is reachable, but considers this node gone.
-    Fenced,
+    pub(crate) is_cut_off: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +31,12 @@ struct MissingVoter {
 
 impl Waiting {
     /// Returns `None` if the peer is up to date with a leader. `refusals` has the last failure reason for each disconnected node.
-    pub(super) fn of(peer: &Peer, refusals: &SmallMap<NodeId, String>) -> Option<Self> {
+    /// `referred` is a leader that other nodes follow, and that this node cannot reach.
+    pub(crate) fn of(
+        peer: &Peer,
+        refusals: &SmallMap<NodeId, String>,
+        referred: Option<(NodeId, Option<&Voter>)>,
+    ) -> Option<Self> {
         if peer.is_current() {
             return None;
         }
@@ -57,6 +51,9 @@ impl Waiting {
             }
             (Decision::Wait(_), false, _) => {
                 "this node belongs to a cluster and is checking whether the other nodes in ensemble.voters belong to a different one"
+            }
+            _ if referred.is_some() => {
+                "the ensemble has a leader, but this node cannot connect to it"
             }
             _ if peer.is_damaged() => {
                 "this node's metadata files were damaged, so it waits for a voter that has the lost changes. Start the other voters. \
@@ -74,11 +71,18 @@ impl Waiting {
                 "the ensemble has no leader; electing one requires a majority of the voters"
             }
         };
-        let missing = peer.missing().into_iter().map(|(node, missing)| {
+        let missing = match referred {
+            Some((leader, _)) if !matches!(peer.decision(), Decision::Wait(_)) => {
+                vec![(leader, Missing::Away)]
+            }
+            _ => peer.missing(),
+        };
+        let missing = missing.into_iter().map(|(node, missing)| {
+            let referred = referred.and_then(|(leader, at)| at.filter(|_| leader == node));
             let refusal = refusals.get(&node).filter(|_| missing == Missing::Away);
             MissingVoter {
                 node,
-                address: peer.address(node).map(address),
+                address: peer.address(node).or(referred).map(address),
                 why: refusal.cloned().unwrap_or_else(|| missing.to_string()),
             }
         });
@@ -159,7 +163,7 @@ mod tests {
         peer.step(dohle_zab::Input::Start, dohle_base::state_machine::Tick(0));
         peer.miss(NodeId(2), None);
         let refusals = SmallMap::from([(NodeId(2), "it sleeps".to_owned())]);
-        let waiting = Waiting::of(&peer, &refusals).unwrap();
+        let waiting = Waiting::of(&peer, &refusals, None).unwrap();
         let description = "; node 2 (host:9002): it sleeps";
         assert!(waiting.to_string().ends_with(description), "{waiting}");
         assert_eq!(waiting.to_json()["missing"][0]["address"], "host:9002");

@@ -1,60 +1,57 @@
 //! Tracks how long this node has been without an ensemble leader. An outage is logged once when it persists and once when it ends; a brief
 //! election is not logged.
 //!
-//! The state machine is pure. The startup code reports what happens before the node first joins the ensemble.
+//! The startup code reports what happens before the node first joins the ensemble.
 
-use super::Waiting;
+use crate::Waiting;
 use dohle_base::state_machine::Tick;
-use dohle_base::types::NodeId;
 
 #[derive(Debug, Default)]
-pub(super) struct Outage {
+pub(crate) struct Outage {
     has_joined: bool,
     since: Option<Tick>,
     is_logged: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Change {
-    Begins,
+pub enum OutageChange {
+    Begins { seconds: u64 },
     EndsAfter { ms: u64 },
 }
 
 impl Outage {
     /// `is_led` means that this node is up to date with a leader. After `patience_ms` without a leader, other brokers may have taken over this node's
     /// partitions.
-    fn detect_change(&mut self, is_led: bool, now: Tick, patience_ms: i64) -> Option<Change> {
+    fn detect_change(&mut self, is_led: bool, now: Tick, patience_ms: i64) -> Option<OutageChange> {
         if is_led {
             self.has_joined = true;
             let since = self.since.take().unwrap_or(now);
             let ms = now.0.saturating_sub(since.0);
-            return std::mem::take(&mut self.is_logged).then_some(Change::EndsAfter { ms });
+            return std::mem::take(&mut self.is_logged).then_some(OutageChange::EndsAfter { ms });
         }
         let since = *self.since.get_or_insert(now);
         if !self.has_joined || self.is_logged || now < since.plus_ms(patience_ms) {
             return None;
         }
         self.is_logged = true;
-        Some(Change::Begins)
+        Some(OutageChange::Begins {
+            seconds: self.seconds(now),
+        })
     }
 
-    /// Logs changes, and adds the outage's duration and severity to `waiting`.
-    pub(super) fn track_outage(
+    /// Adds the outage's duration and severity to `waiting`.
+    pub(crate) fn track(
         &mut self,
-        mut waiting: Option<Waiting>,
+        waiting: Option<&mut Waiting>,
         now: Tick,
         patience_ms: i64,
-        leader: Option<NodeId>,
-    ) -> Option<Waiting> {
+    ) -> Option<OutageChange> {
         let change = self.detect_change(waiting.is_none(), now, patience_ms);
-        if let Some(waiting) = &mut waiting {
+        if let Some(waiting) = waiting {
             waiting.seconds = self.seconds(now);
             waiting.is_cut_off = self.lasts();
         }
-        if let Some(change) = change {
-            log_change(change, waiting.as_ref(), leader);
-        }
-        waiting
+        change
     }
 
     /// Whether the outage has lasted so long that the cluster has either continued without this node or stalled.
@@ -65,26 +62,6 @@ impl Outage {
     fn seconds(&self, now: Tick) -> u64 {
         let ms = self.since.map_or(0, |since| now.0.saturating_sub(since.0));
         ms / 1000
-    }
-}
-
-/// Logs the change. `waiting` lists the missing voters.
-fn log_change(change: Change, waiting: Option<&Waiting>, leader: Option<NodeId>) {
-    match (change, waiting) {
-        (Change::Begins, Some(waiting)) => dohle_base::warn!(
-            seconds = waiting.seconds,
-            "this node has lost the quorum: {waiting}. Until the quorum is restored, topics, options, ACLs and leaders cannot be changed, \
-             and acks=all writes block on partitions with an unreachable replica. Records on this node can still be read"
-        ),
-        (Change::EndsAfter { ms }, _) => {
-            let leader = leader.map(|leader| leader.0);
-            dohle_base::info!(
-                seconds = ms / 1000,
-                leader,
-                "this node has regained the quorum"
-            );
-        }
-        (Change::Begins, None) => {}
     }
 }
 
@@ -103,12 +80,17 @@ mod tests {
             (true, 20_300, None, "is soon over"),
             (false, 30_000, None, "another one"),
             (false, 31_999, None, "takes longer"),
-            (false, 32_000, Some(Change::Begins), "and is an outage"),
+            (
+                false,
+                32_000,
+                Some(OutageChange::Begins { seconds: 2 }),
+                "and is an outage",
+            ),
             (false, 50_000, None, "which goes on"),
             (
                 true,
                 64_000,
-                Some(Change::EndsAfter { ms: 34_000 }),
+                Some(OutageChange::EndsAfter { ms: 34_000 }),
                 "until it is over",
             ),
             (true, 65_000, None, "and all is well"),

@@ -1,0 +1,181 @@
+//! The member's view of its peer connections: how it identifies itself, which connections it keeps, and what their end means for sessions and leases.
+
+use uuid::Uuid;
+
+use crate::interface::{Host, Identity, Now, Output};
+use crate::member::Member;
+use crate::peer_formats::PeerFormats;
+use dohle_base::small_map::SmallMap;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::NodeId;
+use dohle_controller::releases::ReleaseObstacle;
+use dohle_zab::admission::{LocalMembership, disconnect_reason};
+use dohle_zab::{Hello, Input, Message};
+
+struct Connection {
+    hello: Hello,
+    /// This node has closed the connection, and waits for `on_disconnected`.
+    is_closing: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Connections {
+    connected: SmallMap<NodeId, Connection>,
+    formats: PeerFormats,
+    /// The last known reason why each node is not connected.
+    pub refusals: SmallMap<NodeId, String>,
+    /// Whether the connections have been checked since this node learned its cluster id.
+    are_checked: bool,
+    /// The last `Output::Identify`.
+    identity: Option<Identity>,
+    /// The identity or the nodes to dial may have changed.
+    pub is_stale: bool,
+    /// When this node last heard from a leader that it was following.
+    leader_heard: Option<Tick>,
+}
+
+impl Connections {
+    pub(crate) fn is_open(&self, node: NodeId) -> bool {
+        self.connected.get(&node).is_some_and(|it| !it.is_closing)
+    }
+
+    pub(crate) fn incarnation_of(&self, node: NodeId) -> Option<Uuid> {
+        self.connected.get(&node).map(|it| it.hello.incarnation)
+    }
+
+    pub(crate) fn leader_silence_ms(&self, now: Tick) -> i64 {
+        let silence = self.leader_heard.map_or(0, |at| now.0 - at.0);
+        i64::try_from(silence).unwrap_or(i64::MAX)
+    }
+}
+
+impl<H: Host> Member<H> {
+    /// A handshake has succeeded. An error is the reason to close the connection at once, without `on_disconnected`.
+    ///
+    /// Call `flush` first, so that no message for the previous connection is sent on this one.
+    pub fn on_connected(&mut self, hello: Hello, now: Now) -> Result<(), &'static str> {
+        let node = hello.node;
+        assert_ne!(node, self.options.node, "a node is connected to itself");
+        assert!(self.outputs.is_empty(), "the outputs were not flushed");
+        if let Some(reason) = self.disconnect_reason(&hello) {
+            return Err(reason);
+        }
+        self.peer.meet(&hello);
+        self.sessions.on_connected(node, hello.incarnation);
+        let (connections, is_closing) = (&mut self.connections, false);
+        connections.refusals.remove(&node);
+        (connections.connected).insert(node, Connection { hello, is_closing });
+        connections.is_stale = true;
+        self.step(Input::Connected(node), now);
+        Ok(())
+    }
+
+    /// `by_other` means that the peer has closed the connection, as happens when its process exits. Returns false for a connection that
+    /// `on_connected` has rejected.
+    pub fn on_disconnected(&mut self, node: NodeId, by_other: bool, now: Now) -> bool {
+        if self.connections.connected.remove(&node).is_none() {
+            return false;
+        }
+        if by_other || mutated!(self, SilenceMeansExit) {
+            self.sessions.on_closed(node, now.tick);
+        } else {
+            // The node may still be running, and acting on its last metadata.
+            (self.sessions).on_lost(node, now.tick.plus_ms(self.patience_ms()));
+        }
+        self.dialing.forget_referral_of(node);
+        self.step(Input::Disconnected(node), now);
+        // Give up the lease if the leader may consider this node dead. That is possible even if the peer appears to have closed the
+        // connection, because a firewall can reset both ends.
+        if !by_other || self.peer.is_cut_off() {
+            self.give_up_lease();
+        }
+        true
+    }
+
+    pub fn on_message(&mut self, from: NodeId, message: Message, now: Now) {
+        if !self.connections.is_open(from) {
+            return;
+        }
+        self.sessions.on_message(from, now.tick);
+        if self.peer.leader() == Some(from) && !matches!(message, Message::Notification(_)) {
+            self.connections.leader_heard = Some(now.tick);
+        }
+        self.exchange_addresses(from, &message);
+        self.step(Input::Message { from, message }, now);
+        (self.connections.formats).on_message(from, self.peer.format_of(from));
+    }
+
+    /// A connection attempt has failed. `cluster` is the peer's cluster id, if it belongs to another cluster.
+    pub fn on_refused(&mut self, node: NodeId, cluster: Option<String>, reason: String) {
+        self.connections.refusals.insert(node, reason);
+        // The address of a former voter may belong to any cluster by now.
+        let cluster = cluster.filter(|_| !self.is_former_voter(node));
+        self.peer.miss(node, cluster);
+    }
+
+    pub fn identity(&self) -> Identity {
+        let mut hello = self.peer.hello(self.options.incarnation);
+        hello.founding = self.founding();
+        Identity {
+            hello,
+            voters: self.peer.voters().clone(),
+            is_current: self.has_joined(),
+        }
+    }
+
+    fn founding(&self) -> Option<u64> {
+        let founding = self.image.founding().or(self.cluster.founding);
+        founding.filter(|_| !mutated!(self, FoundingUnmarked))
+    }
+
+    /// The dedicated controller that prevents quorum sets.
+    pub fn release_obstacle(&mut self) -> Option<ReleaseObstacle> {
+        let Connections {
+            formats, connected, ..
+        } = &mut self.connections;
+        formats.check(&self.image, self.options.node, self.peer.voters(), |node| {
+            connected.contains_key(&node)
+        })
+    }
+
+    /// Tells the driver of a new identity and of new nodes to dial. Without a leader, any input can change them.
+    pub(crate) fn update_connections(&mut self) {
+        self.cluster.has_ever_joined |= self.has_joined();
+        if !std::mem::take(&mut self.connections.is_stale) && self.peer.is_current() {
+            return;
+        }
+        let identity = self.identity();
+        if self.connections.identity.as_ref() != Some(&identity) {
+            self.connections.identity = Some(identity.clone());
+            self.outputs.push_back(Output::Identify(identity));
+        }
+        self.update_targets();
+    }
+
+    fn disconnect_reason(&self, peer_hello: &Hello) -> Option<&'static str> {
+        let applied = Some(self.image.cluster_id()).filter(|id| !id.is_empty());
+        let own = LocalMembership {
+            cluster_id: applied.or(self.options.cluster_id.as_deref()),
+            founding: self.founding(),
+            leads: self.peer.is_elected(),
+            voters: self.peer.voters(),
+        };
+        disconnect_reason(peer_hello, own).filter(|_| !mutated!(self, LinksJudgedOnce))
+    }
+
+    /// Closes the connections that are no longer acceptable. Call it before sending anything. It checks on every call until this node has learned its
+    /// cluster id, and once more after that.
+    pub(crate) fn recheck_connections(&mut self) {
+        if std::mem::replace(&mut self.connections.are_checked, self.cluster.is_known) {
+            return;
+        }
+        let open = (self.connections.connected.values()).filter(|it| !it.is_closing);
+        let ended = open.filter_map(|it| Some((it.hello.node, self.disconnect_reason(&it.hello)?)));
+        for (node, reason) in Vec::from_iter(ended) {
+            if let Some(connection) = self.connections.connected.get_mut(&node) {
+                connection.is_closing = true;
+            }
+            self.outputs.push_back(Output::Close(node, reason));
+        }
+    }
+}
