@@ -4,14 +4,16 @@
 //! sides dial again. For each peer, the driver receives `Connected`, then messages, then `Disconnected`; no event from a closed connection
 //! follows the next `Connected`. A message is sent on the connection that it was meant for, or not at all.
 //!
-//! The pure parts are `frame` (size limits), `handshake` (identity and the shared secret), `gate` (certificate checks), `pairs` (which
-//! of two connections to keep) and `incumbent` (which of two processes keeps a node id). This module neither interprets messages nor chooses the peers.
+//! The pure parts are `frame` (size limits), `credentials` (which credentials a node sends and accepts), `handshake` and `secret` (identity and
+//! its proof), `gate` (certificate checks), `pairs` (which of two connections to keep) and `incumbent` (which of two processes keeps a node id).
+//! This module neither interprets messages nor chooses the peers.
 //!
 //! All queues are bounded. If the send queue exceeds its byte limit, the connection is dropped, because the driver never blocks. If the
 //! receive queue does, reading pauses. The number of concurrent handshakes is also limited.
 
 mod accept;
 mod connection;
+pub mod credentials;
 mod dial;
 pub mod duplicates;
 pub mod frame;
@@ -23,6 +25,7 @@ pub mod options;
 mod outbound;
 mod owner;
 pub mod pairs;
+mod secret;
 pub mod tls;
 mod trust;
 pub mod voters;

@@ -14,6 +14,8 @@ use dohle_base::config::{
     SecurityProtocol,
 };
 use dohle_metadata_driver::zab_link::LinkOptions;
+use dohle_metadata_driver::zab_link::credentials::Credentials;
+use dohle_metadata_driver::zab_link::options::short_secret_warnings;
 use dohle_net::listener_security::signers_of_clients;
 use dohle_security::acl::AclSet;
 use dohle_security::scram::ScramMechanism;
@@ -34,6 +36,7 @@ pub fn startup_warnings(config: &BrokerConfig) -> Vec<String> {
     warnings.extend(without_certificates(config));
     warnings.extend(one_authority_for_all(config));
     warnings.extend(refused_by_servers(config));
+    warnings.extend(short_secret_warnings(config));
     for (name, protocol) in listeners(config) {
         let options = config.for_listener(name, None);
         if protocol != SecurityProtocol::Ssl || options.ssl_client_auth == ClientAuth::None {
@@ -329,10 +332,10 @@ fn refused_by_servers(config: &BrokerConfig) -> Option<String> {
 
 /// Warns if a client's certificate could be used to join the ensemble, because only its issuer is checked.
 fn one_authority_for_all(config: &BrokerConfig) -> Option<String> {
-    let has_secret = config.ensemble_secret.is_some() || config.ensemble_secret_file.is_some();
+    let requires_secret = !Credentials::of(config).secret.accepts_absence();
     let enforces_acls = config.authorizer_class_name != AuthorizerClass::None
         && !config.allow_everyone_if_no_acl_found;
-    if has_secret || enforces_acls || !config.ensemble_tls_hosts.is_empty() {
+    if requires_secret || enforces_acls || !config.ensemble_tls_hosts.is_empty() {
         return None;
     }
     let signers = CertificateDer::pem_file_iter(config.ensemble_tls_ca_file.as_ref()?).ok()?;
@@ -594,6 +597,8 @@ mod tests {
         assert!(!rendered(&clients, &[REQUIRED]));
         let open = "allow.everyone.if.no.acl.found=true";
         assert!(rendered(&all, &[REQUIRED, STANDARD, open]));
+        let optional = [REQUIRED, "ensemble.secret=s", "ensemble.secret.mode=prefer"];
+        assert!(rendered(&all, &optional));
         for closed in ["ensemble.secret=s", "ensemble.tls.hosts=*.kafka", STANDARD] {
             assert!(!rendered(&all, &[REQUIRED, closed]), "{closed}");
         }

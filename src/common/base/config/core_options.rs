@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::declared_topics::DeclaredTopics;
-use super::ensemble::{EnsembleVoter, HostPort, Password};
+use super::ensemble::{CredentialMode, EnsembleVoter, HostPort, Password};
 use super::listener::{Listener, ProtocolMap, SecurityProtocol};
 use super::options::Valid::{Any, AtLeast, Between, BetweenReal, LevelOrDefault, NonEmpty};
 use super::options::option_table;
@@ -88,10 +88,14 @@ option_table! {
         ensemble_listener: Option<HostPort> = "ensemble.listener" "" Any, None, ReadOnly, [] "The host:port on which this node accepts peer connections. An empty host binds all addresses. Port 0 picks a free port. If unset, the node uses its own address from ensemble.voters.";
         ensemble_secret: Option<Password> = "ensemble.secret" "" Any, None, ReadOnly, [] "The shared secret with which nodes authenticate peer connections. Without this secret, ensemble.tls.* or ensemble.plaintext, a node accepts peer connections only on loopback addresses.";
         ensemble_secret_file: Option<PathBuf> = "ensemble.secret.file" "" Any, None, ReadOnly, [] "A file that contains the value of ensemble.secret.";
+        ensemble_secret_alternate: Option<Password> = "ensemble.secret.alternate" "" Any, None, ReadOnly, [] "A second secret that this node accepts from its peers, but does not use itself. To change the secret in three rolling restarts, set this option to the new secret, then swap the two secrets, and then remove this option.";
+        ensemble_secret_alternate_file: Option<PathBuf> = "ensemble.secret.alternate.file" "" Any, None, ReadOnly, [] "A file that contains the value of ensemble.secret.alternate.";
+        ensemble_secret_mode: CredentialMode = "ensemble.secret.mode" "require" Any, None, ReadOnly, [] "Turns ensemble.secret on in three rolling restarts. With allow, the node accepts peers with or without the secret, and does not use the secret itself. With prefer, it accepts the same peers, and uses the secret. With require, it rejects peers without the secret.";
         ensemble_plaintext: bool = "ensemble.plaintext" "false" Any, None, ReadOnly, [] "Whether nodes on other machines may join the ensemble without a secret or TLS. Use this only on a private network. A Kafka controller listener with the PLAINTEXT protocol enables it automatically.";
-        ensemble_tls_ca_file: Option<PathBuf> = "ensemble.tls.ca.file" "" Any, None, ReadOnly, [] "A PEM file with the CA certificate that nodes use to verify each other. Setting it encrypts all peer connections.";
+        ensemble_tls_ca_file: Option<PathBuf> = "ensemble.tls.ca.file" "" Any, None, ReadOnly, [] "A PEM file with the CA certificates that nodes use to verify each other. Setting it encrypts all peer connections, unless ensemble.tls.mode is allow or prefer.";
         ensemble_tls_certificate_file: Option<PathBuf> = "ensemble.tls.certificate.file" "" Any, None, ReadOnly, [] "A PEM file with this node's certificate chain for peer connections. The certificate must match the node's host in ensemble.voters and be valid for both server and client authentication.";
         ensemble_tls_key_file: Option<PathBuf> = "ensemble.tls.key.file" "" Any, None, ReadOnly, [] "A PEM file with the private key for ensemble.tls.certificate.file.";
+        ensemble_tls_mode: CredentialMode = "ensemble.tls.mode" "require" Any, None, ReadOnly, [] "Turns TLS for peer connections on in three rolling restarts. With allow, the node accepts connections with or without TLS, and opens its own without TLS. With prefer, it accepts the same connections, and opens its own with TLS. With require, it rejects connections without TLS.";
         ensemble_tls_hosts: Vec<String> = "ensemble.tls.hosts" "" Any, None, ReadOnly, [] "Hosts whose certificates admit a node to the ensemble, in addition to the hosts in ensemble.voters. Wildcards such as *.kafka.example are allowed. If the list is empty and an authorizer is set, only known nodes and users with the ClusterAction permission are admitted. With allow.everyone.if.no.acl.found, every user has that permission until the cluster has an ACL. If it is empty and there is no authorizer, any trusted certificate that names a host is accepted.";
         ensemble_tls_principal_mapping_rules: String = "ensemble.tls.principal.mapping.rules" "" Any, None, ReadOnly, [] "Rules that map the subject of a node's certificate to a user name. Use that name in super.users or an ACL to let the node join the ensemble. If empty, ssl.principal.mapping.rules applies.";
         ensemble_max_message_bytes: i32 = "ensemble.max.message.bytes" "134217728" AtLeast(1048576), Bytes, ReadOnly, [] "The maximum size of a message received on a peer connection.";

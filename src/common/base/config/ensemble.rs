@@ -1,4 +1,4 @@
-//! Value types for the ensemble's options: voters, node addresses and secrets.
+//! Value types for the ensemble's options: voters, node addresses, secrets and their modes.
 
 use std::path::PathBuf;
 
@@ -123,6 +123,12 @@ impl OptionValue for PathBuf {
     fn show(&self) -> Option<String> {
         Some(self.display().to_string())
     }
+}
+
+crate::choice! {
+    /// `ensemble.secret.mode` and `ensemble.tls.mode`.
+    CredentialMode { Allow = "allow", Prefer = "prefer", Require = "require" }
+    "allow, prefer, require"
 }
 
 /// A secret, which never appears in logs or responses.

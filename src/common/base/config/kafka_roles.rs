@@ -269,6 +269,13 @@ fn is_secured(settings: &Settings) -> bool {
     secured.iter().any(|name| settings.text(name).is_some())
 }
 
+/// Whether the secret or TLS is only partly turned on, so that some peers may still connect without it.
+fn has_optional_credential(settings: &Settings) -> bool {
+    let modes = ["ensemble.secret.mode", "ensemble.tls.mode"];
+    let mut modes = modes.iter().filter_map(|name| settings.text(name));
+    modes.any(|mode| matches!(mode.trim(), "allow" | "prefer"))
+}
+
 /// Secures the connections to the controllers on a broker that has no controller listener. It uses the broker's options for the first controller listener name.
 fn reach_controllers(settings: &mut Settings, names: &Setting) {
     let controllers = names.value.to_ascii_uppercase();
@@ -302,13 +309,15 @@ fn ensemble_listener(
         .map_or(super::Origin::File, |set| set.origin);
     let security_protocol = protocol(settings, &listener.name)?;
     match security_protocol {
-        _ if is_secured(settings)
-            || takes_over(settings, &listener.name, security_protocol, origin) => {}
-        SecurityProtocol::Plaintext => {
+        SecurityProtocol::Plaintext
+            if !is_secured(settings) || has_optional_credential(settings) =>
+        {
             if settings.get("ensemble.plaintext").is_none() {
                 settings.set("ensemble.plaintext", "true", origin);
             }
         }
+        _ if is_secured(settings)
+            || takes_over(settings, &listener.name, security_protocol, origin) => {}
         other => {
             let (name, advice) = (&listener.name, replacement(settings, &listener.name, other));
             let cause = format!(

@@ -7,11 +7,12 @@ use super::{BrokerConfig, OptionSpec, broker, broker_options, topic};
 use crate::url_credentials::hide_in_option;
 
 /// Options whose value is one or more paths.
-const PATHS: [&str; 4] = [
+const PATHS: [&str; 5] = [
     "log.dirs",
     "ssl.keystore.location",
     "ssl.truststore.location",
     "ensemble.secret.file",
+    "ensemble.secret.alternate.file",
 ];
 
 /// Secrets that consist of several words.

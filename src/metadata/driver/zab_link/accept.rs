@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::connection::{self, Stream, read_short, write_short};
 use super::dial::{Failure, in_time, refuse};
-use super::frame::LENGTH_LEN;
+use super::frame::{LENGTH_LEN, TLS_RECORD};
 use super::handshake::{Acceptor, Opening, Refusal, voters_frame, welcome_frame};
 use super::incumbent::Verdict;
 use super::links::Claim;
@@ -168,17 +168,23 @@ async fn welcome<E: From<LinkEvent> + Send + 'static>(
             false => Ok(Owner::Trusted),
         };
         // A secured port accepts no command-line tools, because only nodes have the secret or a certificate.
-        if account == Ok(Owner::Trusted) && !shared.options.is_secured() && is_tool(&tcp).await? {
+        let accepts_tools = account == Ok(Owner::Trusted) && !shared.options.is_secured();
+        let tls_stage = shared.options.credentials().tls;
+        let protocol = match accepts_tools || tls_stage.is_transitional() {
+            true => Some(peek_protocol(&tcp).await?),
+            false => None,
+        };
+        if accepts_tools && protocol == Some(Protocol::Kafka) {
             // If the driver's queue is full, the connection is closed and the tool retries.
             let _ = (shared.events).try_send(LinkEvent::Tool(tcp.into_std()?).into());
             return Ok(None);
         }
         let (mut stream, shown) = match &shared.options.tls {
-            Some(tls) => {
+            Some(tls) if protocol == Some(Protocol::Tls) || !tls_stage.accepts_absence() => {
                 let (stream, shown) = tls.accept(tcp).await.map_err(Failure::Tls)?;
                 (stream, Some(shown))
             }
-            None => (connection::stream(tcp), None),
+            _ => (connection::stream(tcp), None),
         };
         if let Err(refusal) = account {
             return Err(refuse(shared.own_id(), refusal, &mut stream).await);
@@ -195,13 +201,31 @@ async fn welcome<E: From<LinkEvent> + Send + 'static>(
     welcomed.map_err(|failure| (node, failure))
 }
 
-/// The byte after the length is zero in every Kafka request, and nonzero in every handshake frame.
-async fn is_tool(tcp: &TcpStream) -> std::io::Result<bool> {
+/// The protocol with which a connection starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Protocol {
+    Handshake,
+    Kafka,
+    Tls,
+}
+
+impl Protocol {
+    /// The byte after the length is zero in every Kafka request, and nonzero in every handshake frame. In a TLS record, it can be either.
+    fn of(first: [u8; LENGTH_LEN + 1]) -> Self {
+        match first {
+            _ if first.starts_with(&TLS_RECORD) => Self::Tls,
+            [.., 0] => Self::Kafka,
+            _ => Self::Handshake,
+        }
+    }
+}
+
+async fn peek_protocol(tcp: &TcpStream) -> std::io::Result<Protocol> {
     let mut first = [0; LENGTH_LEN + 1];
     loop {
         match tcp.peek(&mut first).await? {
-            0 => return Ok(false),
-            len if len == first.len() => return Ok(first.last() == Some(&0)),
+            0 => return Ok(Protocol::Handshake),
+            len if len == first.len() => return Ok(Protocol::of(first)),
             // Poll, because peeked bytes keep the socket readable, so it cannot signal that more have arrived.
             _ => tokio::time::sleep(PEEK_INTERVAL).await,
         }
@@ -269,6 +293,13 @@ fn is_shutting_down(image: &MetadataImage, node: NodeId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_tls_record_of_any_length_is_not_a_kafka_request() {
+        assert_eq!(Protocol::of([0x16, 3, 1, 2, 0]), Protocol::Tls);
+        assert_eq!(Protocol::of([0, 0, 0, 20, 0]), Protocol::Kafka);
+        assert_eq!(Protocol::of([0, 0, 0, 20, 1]), Protocol::Handshake);
+    }
 
     #[test]
     fn a_rejection_reason_is_logged_once_a_minute() {

@@ -321,7 +321,8 @@ pub(super) async fn introduce(
     in_time(async {
         let ends = (tcp.local_addr()?, tcp.peer_addr()?);
         let knows_accounts = ends.1.ip().is_loopback() && !options.is_secured();
-        let mut stream = match &options.tls {
+        let tls = options.tls.as_ref().filter(|tls| tls.stage().sends());
+        let mut stream = match tls {
             Some(tls) => {
                 let connected = tls.connect(&address.host, tcp).await;
                 connected.map_err(Failure::Tls)?

@@ -11,6 +11,8 @@ use dohle_zab::{Message, codec};
 pub const LENGTH_LEN: usize = 4;
 /// The size limit of a handshake frame, whose sender is not authenticated yet.
 pub const HANDSHAKE_LIMIT: usize = 4 << 10;
+/// The start of a TLS handshake record, of any version.
+pub(super) const TLS_RECORD: [u8; 2] = [0x16, 0x03];
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
@@ -28,8 +30,7 @@ pub fn check_len(length: [u8; LENGTH_LEN], limit: usize) -> Result<usize, FrameE
     match len {
         0 => Err(FrameError::Empty),
         _ if len <= limit => Ok(len),
-        // A TLS handshake record, of any version.
-        _ if length.starts_with(&[0x16, 0x03]) => Err(FrameError::Tls),
+        _ if length.starts_with(&TLS_RECORD) => Err(FrameError::Tls),
         _ => Err(FrameError::TooLong { len, limit }),
     }
 }

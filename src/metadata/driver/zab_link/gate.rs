@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use rustls::pki_types::CertificateDer;
 
 use super::Address;
+use super::credentials::Credentials;
 use super::options::LinkError;
 use crate::zab_settings;
 use dohle_base::config::BrokerConfig;
@@ -30,7 +31,7 @@ pub struct Gate {
     /// `ensemble.voters`, which may have a newer address for a node than the metadata log.
     voters: Voters,
     users: PrincipalMapping,
-    /// The configured authorizer, or `AllowAll` if the secret authenticates nodes.
+    /// The configured authorizer, or `AllowAll` if every peer must prove the secret.
     authorizer: Authorizer,
 }
 
@@ -50,7 +51,6 @@ pub(super) struct ClusterView<'a> {
 
 impl Gate {
     pub fn of(config: &BrokerConfig) -> Result<Self, LinkError> {
-        let has_secret = config.ensemble_secret.is_some() || config.ensemble_secret_file.is_some();
         let own = config.ensemble_tls_principal_mapping_rules.as_str();
         let (option, rules) = match own {
             "" => (RULES, config.ssl_principal_mapping_rules.as_str()),
@@ -65,9 +65,9 @@ impl Gate {
                 option,
                 why: reason,
             })?,
-            authorizer: match has_secret {
-                true => Authorizer::AllowAll,
-                false => authorizer::configured(config),
+            authorizer: match Credentials::of(config).authorizes_certificates() {
+                true => authorizer::configured(config),
+                false => Authorizer::AllowAll,
             },
         })
     }
@@ -280,11 +280,13 @@ mod tests {
         let unmatched_rule = "ssl.principal.mapping.rules=RULE:^CN=bob$/bob/";
         let allow_everyone = "allow.everyone.if.no.acl.found=true";
         let listed = "ensemble.tls.hosts=b.example";
+        let optional = "ensemble.secret.mode=prefer";
         type Acl = (&'static str, &'static str, Permission);
         let table: &[(&[&str], &[Acl], bool)] = &[
             (&[], &[], true),
             (&[AUTHORIZER], &[], false),
             (&[AUTHORIZER, "ensemble.secret=s"], &[], true),
+            (&[AUTHORIZER, "ensemble.secret=s", optional], &[], false),
             (&[AUTHORIZER, "super.users=User:CN=alice"], &[], true),
             (&[AUTHORIZER, "super.users=User:alice"], &[], false),
             (&[AUTHORIZER, "super.users=User:alice", rules], &[], true),

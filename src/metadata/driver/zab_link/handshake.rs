@@ -12,24 +12,27 @@
 //! contain a nonce with at least 24 random bytes, so a proof cannot be replayed. Without a secret, the proofs are empty. Either side may
 //! send REFUSAL with a reason instead of its next frame, and close the connection.
 //!
+//! Each side proves the one secret that it sends, and verifies the peer's proof against every secret that it accepts (`credentials`). The two
+//! proofs may therefore use different secrets, or only one side may have a proof, and nothing is negotiated.
+//!
 //! The node with the higher id decides which of two connections to keep (`pairs`), so only that node assigns the connection number: in
 //! PROOF if it is the dialer, in which case there is no WELCOME, and otherwise in WELCOME.
 //!
 //! A dialer that expects no particular peer is requesting the voter list. It gets VOTERS instead of WELCOME, and no peer connection is
 //! established.
 
-use aws_lc_rs::hmac;
 use bytes::{Buf, BufMut};
 use uuid::Uuid;
 
 use super::incumbent::Verdict;
+pub use super::secret::Secret;
+use super::secret::{PROOF_LEN, stage_of};
 use dohle_base::types::NodeId;
 use dohle_zab::Voters;
 use dohle_zab::admission::{self, Hello, PROTOCOL_VERSION};
 
 const MAGIC: &[u8; 8] = b"dohleens";
 pub const NONCE_LEN: usize = 32;
-const PROOF_LEN: usize = 32;
 /// A received reason is truncated to this length.
 const MAX_REASON_LEN: usize = 1024;
 
@@ -55,22 +58,6 @@ const ID_IS_TAKEN: u8 = 64;
 /// The position of the flags in an opening frame.
 const FLAGS_AT: usize = 1 + MAGIC.len() + 2 + 4;
 
-/// The secret that the nodes of an ensemble share.
-#[derive(Clone)]
-pub struct Secret(hmac::Key);
-
-impl Secret {
-    pub fn new(text: &[u8]) -> Self {
-        Self(hmac::Key::new(hmac::HMAC_SHA256, text))
-    }
-}
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Secret")
-    }
-}
-
 /// Identifies a connection between two nodes. 0 means none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LinkId(pub u64);
@@ -93,7 +80,7 @@ pub enum Refusal {
     NotAdmitted(#[from] admission::Refusal),
     #[error("expected node {wanted} at this address, but found node {found}")]
     WrongNode { wanted: NodeId, found: NodeId },
-    #[error("ensemble.secret is set {}", if *.ours { "on this node but not on the peer" } else { "on the peer but not on this node" })]
+    #[error("ensemble.secret is set {}", if *.ours { "on this node but not on the peer, or the peer has ensemble.secret.mode=allow" } else { "on the peer but not on this node" })]
     SecretOnOneSide { ours: bool },
     #[error(
         "the peer has a different secret; use the same ensemble.secret on all nodes, or the same user and password on their controller listeners"
@@ -229,7 +216,8 @@ impl Dialer {
             });
         }
         self.transcript.extend_from_slice(signed_bytes);
-        verify(&self.terms.secret, "acceptor", &self.transcript, proof)?;
+        let secret = verifier(&self.terms, signed_bytes);
+        verify(&secret, "acceptor", &self.transcript, proof)?;
         admit(&peer, &self.terms)?;
         self.transcript.extend_from_slice(proof);
         let proof = prove(&self.terms.secret, "dialer", &self.transcript);
@@ -268,6 +256,7 @@ impl Proven {
 /// The acceptor's state after sending its ANSWER.
 #[derive(Debug)]
 pub struct Acceptor {
+    /// Verifies the dialer's proof, if one is due.
     secret: Option<Secret>,
     transcript: Vec<u8>,
     /// The rejection to send once the dialer is authenticated.
@@ -308,7 +297,7 @@ impl Acceptor {
         answer.extend_from_slice(&proof);
         let peer = read_opening(OPENING, frame, terms).ok();
         let acceptor = Self {
-            secret: terms.secret.clone(),
+            secret: verifier(terms, frame),
             transcript,
             refusal: peer.and_then(|(peer, ..)| admit(&peer, terms).err()),
         };
@@ -377,7 +366,8 @@ fn opening_frame(tag: u8, terms: &Terms) -> Vec<u8> {
     frame.put_u16(hello.version);
     frame.put_i32(hello.node.0);
     let founding_flag = hello.founding.map_or(0, |_| HAS_FOUNDING);
-    frame.put_u8(flags(hello, terms.secret.is_some()) | founding_flag);
+    let sends_secret = stage_of(terms.secret.as_ref()).sends();
+    frame.put_u8(flags(hello, sends_secret) | founding_flag);
     frame.put_i32(to.0);
     frame.put_slice(hello.directory.as_bytes());
     frame.put_slice(hello.incarnation.as_bytes());
@@ -457,7 +447,7 @@ fn judge(peer: &Opening, secret: bool, terms: &Terms) -> Result<(), Refusal> {
         Ok(()) | Err(admission::Refusal::Cluster { .. }) => {}
         Err(refusal) => return Err(refusal.into()),
     }
-    if secret != terms.secret.is_some() {
+    if !stage_of(terms.secret.as_ref()).accepts(secret) {
         return Err(Refusal::SecretOnOneSide { ours: !secret });
     }
     Ok(())
@@ -498,28 +488,29 @@ fn short(_: bytes::TryGetError) -> Refusal {
 }
 
 fn prove(secret: &Option<Secret>, side: &str, transcript: &[u8]) -> [u8; PROOF_LEN] {
-    let mut proof = [0; PROOF_LEN];
-    if let Some(Secret(key)) = secret {
-        let mut context = hmac::Context::with_key(key);
-        context.update(side.as_bytes());
-        context.update(transcript);
-        proof.copy_from_slice(context.sign().as_ref());
-    }
-    proof
+    let proof = secret.as_ref().and_then(|own| own.prove(side, transcript));
+    proof.unwrap_or_default()
 }
 
-/// Compares in constant time.
+/// The secret against which the sender of this opening frame is verified. `None` if the sender uses no secret, and needs none.
+fn verifier(terms: &Terms, opening: &[u8]) -> Option<Secret> {
+    let has_secret = opening
+        .get(FLAGS_AT)
+        .is_none_or(|flags| flags & HAS_SECRET != 0);
+    let secret = terms.secret.clone();
+    secret.filter(|secret| has_secret || !secret.stage().accepts_absence())
+}
+
 fn verify(
     secret: &Option<Secret>,
     side: &str,
     transcript: &[u8],
     proof: &[u8],
 ) -> Result<(), Refusal> {
-    let Some(Secret(key)) = secret else {
-        return Ok(());
-    };
-    let signed_bytes = [side.as_bytes(), transcript].concat();
-    hmac::verify(key, &signed_bytes, proof).map_err(|_| Refusal::Secret)
+    match secret {
+        Some(secret) if !secret.verifies(side, transcript, proof) => Err(Refusal::Secret),
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]

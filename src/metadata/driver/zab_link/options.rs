@@ -1,15 +1,20 @@
 //! Configuration of peer connections: listen address, security and queue limits.
 
+use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::Address;
+use super::credentials::{ALTERNATE, Credentials, Stage};
 use super::gate::Gate;
-use super::handshake::Secret;
 use super::outbound::Limits;
+use super::secret::{Secret, stage_of};
 use super::tls::{Tls, TlsError, TlsFiles};
 use dohle_base::config::{BrokerConfig, EnsembleVoter};
+
+const ALTERNATE_FILE: &str = "ensemble.secret.alternate.file";
+const MIN_SECRET_CHARS: usize = 16;
 
 /// Why peer connections cannot be set up. Each message is one line that names the option.
 #[derive(Debug, thiserror::Error)]
@@ -34,6 +39,7 @@ pub enum LinkError {
     Tls(#[from] TlsError),
     #[error("ensemble.tls: ca.file, certificate.file and key.file must be set together")]
     TlsInPart,
+    /// Any other invalid option. Release 0.1 fixed the variants of this enum.
     #[error("{option}: {why}")]
     Rules { option: &'static str, why: String },
 }
@@ -56,6 +62,7 @@ pub struct LinkOptions {
 impl LinkOptions {
     /// Reads the files that the options name.
     pub fn of(config: &BrokerConfig) -> Result<Self, LinkError> {
+        check_credentials(config)?;
         Ok(Self {
             listener: listener(config),
             secret: secret(config)?,
@@ -74,7 +81,9 @@ impl LinkOptions {
 
     /// Returns all errors in the options, whereas `of` stops at the first.
     pub fn faults(config: &BrokerConfig) -> Vec<LinkError> {
-        let mut faults = Vec::from_iter(secret(config).err());
+        let mut faults = Vec::from_iter(check_credentials(config).err());
+        faults.extend(own_secret(config).err());
+        faults.extend(alternate_secret(config).err());
         match tls_files(config) {
             Ok(files) => faults.extend(files.iter().flat_map(Tls::faults).map(LinkError::from)),
             Err(fault) => faults.push(fault),
@@ -90,8 +99,17 @@ impl LinkOptions {
         tls.rejection_reason().or_else(by_gate)
     }
 
+    pub(super) fn credentials(&self) -> Credentials {
+        Credentials {
+            secret: stage_of(self.secret.as_ref()),
+            has_alternate: self.secret.as_ref().is_some_and(Secret::has_alternate),
+            tls: self.tls.as_ref().map_or(Stage::Off, Tls::stage),
+        }
+    }
+
+    /// Whether every peer needs the secret or a certificate.
     pub fn is_secured(&self) -> bool {
-        self.secret.is_some() || self.tls.is_some()
+        self.credentials().is_secured()
     }
 
     /// Whether other machines can reach the port without authentication.
@@ -100,16 +118,25 @@ impl LinkOptions {
         !self.is_secured() && !is_local
     }
 
-    /// Without a secret or TLS, only nodes on this machine may join, unless `ensemble.plaintext` is set.
+    /// Until a secret or TLS is required, only nodes on this machine may join, unless `ensemble.plaintext` is set.
     pub fn check_reach(
         &self,
         listener: &Address,
         addresses: &[SocketAddr],
     ) -> Result<(), LinkError> {
-        match self.lets_anybody_join(addresses) && !self.plaintext {
-            true => Err(LinkError::Open(listener.to_string())),
-            false => Ok(()),
+        if !self.lets_anybody_join(addresses) || self.plaintext {
+            return Ok(());
         }
+        Err(match self.credentials().changes().next() {
+            None => LinkError::Open(listener.to_string()),
+            Some(option) => LinkError::Rules {
+                option,
+                why: format!(
+                    "allow and prefer accept peers without a credential, so anybody who can reach {listener} could join the ensemble. \
+                     Use require, or listen on localhost. If the cluster has run with ensemble.plaintext so far, keep that option until the last step"
+                ),
+            },
+        })
     }
 }
 
@@ -155,30 +182,77 @@ fn is_loopback(host: &str) -> bool {
     addresses.is_ok_and(|mut addresses| addresses.all(|address| address.ip().is_loopback()))
 }
 
+fn check_credentials(config: &BrokerConfig) -> Result<(), LinkError> {
+    Credentials::check(config).map_err(|conflict| LinkError::Rules {
+        option: conflict.option(),
+        why: conflict.to_string(),
+    })
+}
+
 fn secret(config: &BrokerConfig) -> Result<Option<Secret>, LinkError> {
+    let (own, alternate) = (own_secret(config)?, alternate_secret(config)?);
+    let alternate = alternate.as_deref().map(str::as_bytes);
+    let stage = Credentials::of(config).secret;
+    Ok(own.map(|own| Secret::at_stage(own.as_bytes(), alternate, stage)))
+}
+
+fn own_secret(config: &BrokerConfig) -> Result<Option<String>, LinkError> {
     match (&config.ensemble_secret, &config.ensemble_secret_file) {
         (Some(_), Some(_)) => Err(LinkError::TwoSecrets),
-        (Some(secret), None) => Ok(Some(Secret::new(secret.text().as_bytes()))),
-        (None, Some(path)) => read_secret(path).map(Some),
-        (None, None) => Ok(None),
+        (None, Some(path)) => read_secret(path).map(Some).map_err(|error| {
+            let (path, why) = (path.clone(), error.to_string());
+            LinkError::SecretFile { path, why }
+        }),
+        (inline, None) => Ok(inline.as_ref().map(|secret| secret.text().to_owned())),
     }
 }
 
-fn read_secret(path: &Path) -> Result<Secret, LinkError> {
-    let failed = |reason: String| LinkError::SecretFile {
-        path: path.to_owned(),
-        why: reason,
-    };
-    let text = std::fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
-    // Trim the text, because editors add a trailing newline.
-    match text.trim() {
-        "" => Err(failed("the file is empty".to_owned())),
-        secret => Ok(Secret::new(secret.as_bytes())),
+fn alternate_secret(config: &BrokerConfig) -> Result<Option<String>, LinkError> {
+    let file = &config.ensemble_secret_alternate_file;
+    match (&config.ensemble_secret_alternate, file) {
+        (Some(_), Some(_)) => Err(LinkError::Rules {
+            option: ALTERNATE,
+            why: format!("cannot be combined with {ALTERNATE_FILE}; set only one of them"),
+        }),
+        (None, Some(path)) => read_secret(path).map(Some).map_err(|error| {
+            let (option, why) = (ALTERNATE_FILE, format!("{}: {error}", path.display()));
+            LinkError::Rules { option, why }
+        }),
+        (inline, None) => Ok(inline.as_ref().map(|secret| secret.text().to_owned())),
     }
+}
+
+fn read_secret(path: &Path) -> io::Result<String> {
+    // Trim the text, because editors add a trailing newline.
+    match std::fs::read_to_string(path)?.trim() {
+        "" => Err(io::Error::other("the file is empty")),
+        secret => Ok(secret.to_owned()),
+    }
+}
+
+/// One warning for each secret that is short enough to guess. A node sends its proof before the dialer has proved anything, so anyone who can
+/// reach the port can test guesses offline.
+pub fn short_secret_warnings(config: &BrokerConfig) -> Vec<String> {
+    let secrets = [
+        ("ensemble.secret", own_secret(config)),
+        (ALTERNATE, alternate_secret(config)),
+    ];
+    let warnings = secrets.into_iter().filter_map(|(option, secret)| {
+        // An unreadable secret is reported as an error.
+        let is_short = secret.ok()??.chars().count() < MIN_SECRET_CHARS;
+        is_short.then(|| {
+            format!(
+                "{option}: has fewer than {MIN_SECRET_CHARS} characters, and anyone who can reach a node's peer port can test guesses offline: \
+                 change it to a random value, such as the output of `openssl rand -hex 32`"
+            )
+        })
+    });
+    warnings.collect()
 }
 
 fn tls(config: &BrokerConfig) -> Result<Option<Tls>, LinkError> {
-    Ok(tls_files(config)?.as_ref().map(Tls::load).transpose()?)
+    let tls = tls_files(config)?.as_ref().map(Tls::load).transpose()?;
+    Ok(tls.map(|tls| tls.at_stage(Credentials::of(config).tls)))
 }
 
 fn tls_files(config: &BrokerConfig) -> Result<Option<TlsFiles>, LinkError> {
@@ -273,6 +347,54 @@ mod tests {
         );
         assert!(options(&[inline, ("ensemble.secret.file", file)]).is_err());
         assert!(!options(&[]).unwrap().is_secured());
+    }
+
+    #[test]
+    fn an_alternate_secret_comes_from_one_place() {
+        let (own, file) = (("ensemble.secret", "a"), (ALTERNATE_FILE, "/nowhere"));
+        let refused = options(&[own, file]).unwrap_err();
+        let expected = "ensemble.secret.alternate.file: /nowhere: ";
+        assert!(refused.starts_with(expected), "{refused}");
+        let refused = options(&[own, file, (ALTERNATE, "b")]).unwrap_err();
+        assert!(refused.contains("set only one"), "{refused}");
+    }
+
+    #[test]
+    fn an_optional_secret_does_not_permit_a_public_listener() {
+        let check = |mode, plaintext| {
+            let options = options(&[
+                ("ensemble.secret", "a"),
+                ("ensemble.secret.mode", mode),
+                ("ensemble.plaintext", plaintext),
+                ("ensemble.listener", "0.0.0.0:1"),
+            ]);
+            let options = options.unwrap();
+            let listener = options.listener.clone().unwrap();
+            options.check_reach(&listener, &["0.0.0.0:1".parse().unwrap()])
+        };
+        for mode in ["allow", "prefer"] {
+            let refused = check(mode, "false").unwrap_err().to_string();
+            assert!(refused.starts_with("ensemble.secret.mode: "), "{refused}");
+            check(mode, "true").unwrap();
+        }
+        check("require", "false").unwrap();
+    }
+
+    #[test]
+    fn a_short_secret_causes_a_warning_that_does_not_show_it() {
+        let temp = tempfile::tempdir().unwrap();
+        let path = temp.path().join("secret");
+        std::fs::write(&path, "0123456789abcde\n").unwrap();
+        let warnings = |set: &[&str]| {
+            let set = Vec::from_iter(set.iter().map(|option| (*option).to_owned()));
+            short_secret_warnings(&dohle_base::config::load(None, &set).unwrap()).join("\n")
+        };
+        let long = "ensemble.secret=0123456789abcdef";
+        assert_eq!(warnings(&[]) + &warnings(&[long]), "");
+        let own = warnings(&[&format!("ensemble.secret.file={}", path.display())]);
+        assert!(own.starts_with("ensemble.secret: ") && !own.contains("0123"));
+        let alternate = warnings(&[long, "ensemble.secret.alternate=x"]);
+        assert!(alternate.starts_with("ensemble.secret.alternate: "));
     }
 
     #[test]

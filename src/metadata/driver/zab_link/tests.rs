@@ -1,5 +1,7 @@
 //! Tests with real loopback sockets. Each step waits for a condition; none sleeps for a fixed time.
 
+mod rotation;
+
 use std::sync::Arc;
 use std::time::Duration;
 

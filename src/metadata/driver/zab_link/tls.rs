@@ -16,6 +16,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::connection::{Stream, stream};
+use super::credentials::Stage;
 use super::trust::Trust;
 use dohle_host::task::spawn_blocking;
 use dohle_security::{certificate, names};
@@ -49,7 +50,7 @@ pub enum TlsError {
 
 /// The client and server TLS configuration. Changed files are reloaded, because a reconnect after the old certificate expires needs the new one.
 #[derive(Clone)]
-pub struct Tls(Arc<LoadedTls>);
+pub struct Tls(Arc<LoadedTls>, Stage);
 
 struct LoadedTls {
     files: TlsFiles,
@@ -82,11 +83,20 @@ impl Tls {
             trust: Reloaded::new(files.trust_inputs(), load_trust(files)?),
             keys: Reloaded::new(files.key_inputs(), load_identity(files)?),
         };
-        Ok(Self(Arc::new(LoadedTls {
+        let loaded = LoadedTls {
             files: files.clone(),
             sides: Mutex::new(Sides::new(files, stores.keys.get(), stores.trust.get())?),
             stores: Mutex::new(stores),
-        })))
+        };
+        Ok(Self(Arc::new(loaded), Stage::Require))
+    }
+
+    pub(super) fn at_stage(self, stage: Stage) -> Self {
+        Self(self.0, stage)
+    }
+
+    pub(super) fn stage(&self) -> Stage {
+        self.1
     }
 
     /// Returns the errors in the individual files or, if there are none, in their combination.

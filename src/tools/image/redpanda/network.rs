@@ -442,7 +442,12 @@ fn ensemble(
     let is_secured = plan.variables.keys().any(|name| {
         name.starts_with("KAFKA_ENSEMBLE_SECRET") || name.starts_with("KAFKA_ENSEMBLE_TLS")
     });
-    if !is_secured {
+    // In the modes `allow` and `prefer`, some peers still have no credential.
+    let is_optional = ["KAFKA_ENSEMBLE_SECRET_MODE", "KAFKA_ENSEMBLE_TLS_MODE"]
+        .iter()
+        .filter_map(|name| plan.variables.get(*name))
+        .any(|mode| matches!(mode.trim(), "allow" | "prefer"));
+    if !is_secured || is_optional {
         // Redpanda's own port for its peers is as open.
         plan.set(&bound.input, "ensemble.plaintext", "true");
     }

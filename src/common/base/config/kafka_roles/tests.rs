@@ -73,6 +73,12 @@ fn three_servers_on_machines_of_their_own() {
         ensemble.voters=1@kafka-1:9093,2@kafka-2:9093,3@kafka-3:9093 ensemble.plaintext=true";
     assert_translation(node, expected);
     assert_translation(&format!("{node} ensemble.secret=s"), "ensemble.plaintext=-");
+    for (mode, plaintext) in [("allow", "true"), ("prefer", "true"), ("require", "-")] {
+        assert_translation(
+            &format!("{node} ensemble.secret=s ensemble.secret.mode={mode}"),
+            &format!("ensemble.plaintext={plaintext}"),
+        );
+    }
     let broker = "process.roles=broker node.id=4 controller.listener.names=CONTROLLER listeners=PLAINTEXT://:9092 \
         controller.quorum.voters=1@kafka-1:9093";
     assert_translation(
