@@ -4,6 +4,7 @@
 //! controllers, which `dohle explain` cannot query. This module is the driver, and its submodules are pure.
 
 mod comparison;
+mod credentials;
 mod first_users;
 mod node_options;
 #[cfg(test)]

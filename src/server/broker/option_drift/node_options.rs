@@ -6,7 +6,7 @@ use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
 use super::first_users::FirstUser;
-use super::values;
+use super::{credentials, values};
 use crate::registration::is_broker;
 use dohle_base::cold::CollectMap;
 use dohle_base::config::BrokerConfig;
@@ -35,7 +35,7 @@ pub(super) struct NodeOptions {
     /// The first log directory, which `kafka-metadata-quorum.sh add-controller` reads.
     #[n(6)]
     pub metadata_dir: String,
-    /// The options of `values.rs` that are set explicitly.
+    /// The options of `values.rs` that are set explicitly, and those of `credentials.rs`.
     #[n(7)]
     pub values: BTreeMap<String, String>,
     #[n(8)]
@@ -67,6 +67,8 @@ impl NodeOptions {
         let voters = config.ensemble_voters.iter();
         let voters = voters.map(|voter| (NodeId(voter.node), address(&voter.host, voter.port)));
         let dir = config.log_dirs.first().map(|dir| absolute(dir));
+        let mut values = values::explicit(config);
+        values.extend(credentials::published(config));
         Self {
             process: process(incarnation),
             is_broker: is_broker(config),
@@ -75,7 +77,7 @@ impl NodeOptions {
             voters: voters.collect_map(),
             has_discovered_voters: !config.ensemble_bootstrap_servers.is_empty(),
             metadata_dir: dir.unwrap_or_default().display().to_string(),
-            values: values::explicit(config),
+            values,
             first_users: Vec::new(),
         }
     }

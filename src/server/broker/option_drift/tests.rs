@@ -430,3 +430,37 @@ fn values_and_topic_names_need_describe_configs() {
         assert!(seen.eq(&subjects[..visible]));
     }
 }
+
+#[test]
+fn an_unfinished_change_of_peer_credentials_is_reported() {
+    let assert_reports = |options: [&str; 3], expected: &[&str]| {
+        let options = options.map(|own| format!("{} {own}", list("123")));
+        Cluster::new("123", &options.each_ref().map(String::as_str)).assert_reports(expected);
+    };
+    let require = "ensemble.secret=a";
+    let allow = "ensemble.secret=a ensemble.secret.mode=allow";
+    let prefer = "ensemble.secret=a ensemble.secret.mode=prefer";
+    assert_reports([require; 3], &[]);
+    assert_reports(
+        [allow, "", ""],
+        &["~without the secret => with ensemble.secret.mode=allow on nodes 2 and 3,"],
+    );
+    assert_reports(
+        [allow; 3],
+        &["~without the secret => set ensemble.secret.mode=prefer on nodes 1, 2 and 3,"],
+    );
+    assert_reports(
+        [require, prefer, require],
+        &["~without the secret => set ensemble.secret.mode=require on node 2,"],
+    );
+    let tls = |mode| format!("ensemble.tls.ca.file=ca ensemble.tls.mode={mode}");
+    assert_reports(
+        [&tls("prefer"), &tls("prefer"), &tls("allow")],
+        &["~without TLS => set ensemble.tls.mode=prefer on node 3,"],
+    );
+    let both = "ensemble.secret=a ensemble.secret.alternate=b";
+    assert_reports(
+        [require, both, require],
+        &["~a second secret => remove ensemble.secret.alternate"],
+    );
+}
