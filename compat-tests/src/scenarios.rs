@@ -41,6 +41,7 @@ mod metadata_recovery;
 mod object_stores;
 mod old_clients;
 pub mod on_call;
+pub mod peer_credentials;
 mod quorum;
 mod records;
 mod recovery_procedures;
@@ -393,6 +394,7 @@ pub fn listed() -> Vec<Test> {
     tests.extend(topic_restore::listed());
     tests.extend(retention_hold::listed());
     tests.extend(rolling::listed());
+    tests.extend(peer_credentials::listed());
     tests.extend(spreading::listed());
     tests.extend(balancing::listed());
     tests.extend(tools_cluster::listed());

@@ -24,6 +24,7 @@ const SLOW: &[&str] = &[
     "manual::",
     "memory::producers_wait_with_tls_and_zstd",
     "moving::",
+    "peer_credentials::",
     "recovery::",
     "registry::commands",
     "swarm::",

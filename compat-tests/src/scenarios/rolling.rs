@@ -140,7 +140,7 @@ fn in_turn(cluster: &Cluster, whole: impl Fn() -> Result<()>) -> Result<Vec<Inst
     Ok(restarted)
 }
 
-fn under_load(
+pub(super) fn under_load(
     producer: &BaseProducer<Acknowledged>,
     disturb: impl FnOnce() -> Result<Vec<Instant>>,
 ) -> Result<()> {
