@@ -50,7 +50,7 @@ class MockApi(BaseHTTPRequestHandler):
             groups = [{"name": group, "versions": [{"groupVersion": f"{group}/v1", "version": "v1"}]} for group in GROUPS]
             body = {"kind": "APIGroupList", "groups": groups}
         elif path.endswith("/pods"):
-            body = {"apiVersion": "v1", "kind": "PodList", "items": []}
+            body = body or {"apiVersion": "v1", "kind": "PodList", "items": []}
         elif path in KINDS:
             resources = [{"name": f"{kind.lower()}s", "kind": kind, "namespaced": True} for kind in KINDS[path]]
             body = {"kind": "APIResourceList", "resources": resources}
@@ -211,6 +211,65 @@ def test_upgrades_are_safe():
     rejects("brokers=5", "TLS or authentication")
     del installed[secret]
     rejects(f"{SECURE},brokers=5", "would split the cluster")
+    installed.clear()
+
+
+def roll_out(values: str, count: int = 3) -> dict:
+    """Upgrades the mock's release, in which `count` pods restart. Returns the template of the new pods."""
+    objects, namespace = render(values), "/api/v1/namespaces/default"
+    installed[f"{namespace}/secrets/dohle"] = one(objects, "Secret")
+    pod = one(objects, "StatefulSet")["spec"]["template"]
+    ready = {"apiVersion": "v1", "kind": "Pod", "status": {"conditions": [{"type": "Ready", "status": "True"}]}}
+    listed = installed.setdefault(f"{namespace}/pods", {"apiVersion": "v1", "kind": "PodList", "items": [None] * 3})
+    for index in range(3 - count, 3):
+        metadata, spec = pod["metadata"] | {"name": f"dohle-{index}"}, pod["spec"] | {"subdomain": "dohle-brokers"}
+        listed["items"][index] = ready | {"metadata": metadata, "spec": spec}
+    return pod
+
+
+def test_the_peer_secret_changes_one_step_at_a_time() -> None:
+    def secrets(pod: dict) -> list[str]:
+        data = installed["/api/v1/namespaces/default/secrets/dohle"]["data"]
+        variables = [each for each in pod["spec"]["containers"][0]["env"] if each["name"].startswith("KAFKA_ENSEMBLE_SECRET")]
+        return [data[each["valueFrom"]["secretKeyRef"]["key"]] for each in variables]
+
+    first, third = "peers.alternateSecretKey=ensemble-2", "peers.secretKey=ensemble-2"
+    second, split = f"{third},peers.alternateSecretKey=ensemble", "would reject each other's peer secret"
+    (old,) = secrets(roll_out(""))
+    rejects(second, split)
+    roll_out(first, count=2)
+    rejects(second, f"dohle-0 and the new pods {split}")
+    sent, new = secrets(roll_out(first))
+    assert sent == old != new
+    rejects(third, split)
+    assert secrets(roll_out(second)) == [new, old]
+    assert secrets(roll_out(third)) == [new]
+    rejects("", split)
+    assert "ensemble" not in one(render(third), "Secret")["data"]
+    rejects(f"{third},existingSecret=mine", "lacks a valid key ensemble-2")
+    installed["/api/v1/namespaces/default/secrets/mine"] = {"apiVersion": "v1", "kind": "Secret", "data": {"ensemble-2": old}}
+    rejects(f"{third},existingSecret=mine", "copy the key")
+    render(f"{third},existingSecret=mine,rollout.manual=true")
+    installed.clear()
+
+
+def test_peer_tls_changes_one_step_at_a_time() -> None:
+    allow, prefer, require = (f"peers.tlsSecretName=peers,peers.tlsMode={mode}" for mode in ["allow", "prefer", "require"])
+    rejects("peers.tlsMode=allow", "applies only to")
+    rejects(f"{require},tls.secretName=tls", "remove peers.tlsSecretName")
+    rejects(f"{allow},peers.alternateSecretKey=ensemble-2", "only one peer credential")
+    roll_out("")
+    rejects(allow, "lacks the key tls.crt")
+    data = dict.fromkeys(["tls.crt", "tls.key", "ca.crt"], "eA==")
+    installed["/api/v1/namespaces/default/secrets/peers"] = {"apiVersion": "v1", "kind": "Secret", "data": data}
+    for skipped, values, mode in (prefer, allow, "allow"), (require, prefer, "prefer"), ("", require, None):
+        rejects(skipped, "one step at a time")
+        pod = roll_out(values)
+        options = tomllib.loads(pod["metadata"]["annotations"]["dohle/options"])
+        assert options.get("ensemble.tls.mode") == mode and "ensemble.tls.ca.file" in options and "ssl.keystore.type" not in options
+        assert [volume["secret"]["secretName"] for volume in pod["spec"]["volumes"] if volume["name"] == "tls"] == ["peers"]
+    for values in prefer, allow, "":
+        roll_out(values)
     installed.clear()
 
 

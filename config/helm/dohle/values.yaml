@@ -51,6 +51,17 @@ secretMounts: []
 # A Secret with the key `ensemble`, and a key `password-NAME` for each user or else `console-password`. If unset, the chart generates one.
 existingSecret: ""
 
+# The credentials of the peer connections between brokers. See "Change the peer credentials".
+peers:
+  # The key in the Secret that holds the shared secret.
+  secretKey: ensemble
+  # A second key, whose secret the brokers also accept while you change the secret.
+  alternateSecretKey: ""
+  # A Secret with tls.crt, tls.key and ca.crt. Enables TLS for peer connections only. The values in `tls` include peer connections.
+  tlsSecretName: ""
+  # To add tlsSecretName to a running cluster, upgrade with allow, then prefer, then require.
+  tlsMode: require
+
 tls:
   # A Secret with tls.crt, tls.key and ca.crt. Enables TLS for clients and between brokers.
   secretName: ""

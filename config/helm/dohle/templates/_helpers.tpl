@@ -23,6 +23,25 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{ with .Values.tls.secretName }}{{ . }}{{ else }}{{ if or .Values.tls.generate .Values.tls.issuerRef }}{{ include "dohle.name" . }}-tls{{ end }}{{ end }}
 {{- end -}}
 
+{{/* The Secret with the certificate for peer connections, or nothing if they do not use TLS. */}}
+{{- define "dohle.peerTlsSecret" -}}
+{{ include "dohle.tlsSecret" . | default (.Values.peers).tlsSecretName | default "" }}
+{{- end -}}
+
+{{- define "dohle.peerTlsMode" -}}
+{{ (.Values.peers).tlsMode | default "require" }}
+{{- end -}}
+
+{{/* How far the text of dohle.options turns on TLS for peer connections: 0 (off), 1 (allow), 2 (prefer) or 3 (require). */}}
+{{- define "dohle.peerTlsStep" -}}
+{{ if not (contains `"ensemble.tls.ca.file" =` .) }}0{{ else if contains `"ensemble.tls.mode" = "allow"` . }}1{{ else if contains `"ensemble.tls.mode" = "prefer"` . }}2{{ else }}3{{ end }}
+{{- end -}}
+
+{{/* The keys of the peer secrets that brokers accept. They send the first. */}}
+{{- define "dohle.peerSecretKeys" -}}
+{{ (.Values.peers).secretKey | default "ensemble" }}{{ with (.Values.peers).alternateSecretKey }} {{ . }}{{ end }}
+{{- end -}}
+
 {{- define "dohle.combinedKey" -}}
 {{ if or .Values.tls.generate .Values.tls.issuerRef }}tls-combined.pem{{ else }}{{ .Values.tls.combinedKey }}{{ end }}
 {{- end -}}
@@ -37,7 +56,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end -}}
 
 {{- define "dohle.secretKeys" -}}
-ensemble{{ range .Values.auth.users }} password-{{ . }}{{ end }}{{ if include "dohle.hasConsolePassword" . }} console-password{{ end }}
+{{ include "dohle.peerSecretKeys" . }}{{ range .Values.auth.users }} password-{{ . }}{{ end }}{{ if include "dohle.hasConsolePassword" . }} console-password{{ end }}
 {{- end -}}
 
 {{/* The limit of pre-stop.sh. Off by default with sidecars, because one that ignores SIGTERM would run for the whole grace period. */}}
@@ -76,14 +95,18 @@ INTERNAL://:9092{{ if .Values.external.type }},EXTERNAL://:9094{{ end }}
   "inter.broker.listener.name" "INTERNAL"
   "ensemble.voters" (join "," $voters)
   "ensemble.listener" ":9192" -}}
+{{- if include "dohle.peerTlsSecret" . -}}
+  {{- $fixed = merge $fixed (dict
+    "ensemble.tls.ca.file" "/etc/dohle-tls/ca.crt"
+    "ensemble.tls.certificate.file" "/etc/dohle-tls/tls.crt"
+    "ensemble.tls.key.file" "/etc/dohle-tls/tls.key") -}}
+  {{- with include "dohle.peerTlsMode" . }}{{ if ne . "require" }}{{ $_ := set $fixed "ensemble.tls.mode" . }}{{ end }}{{ end -}}
+{{- end -}}
 {{- if include "dohle.tlsSecret" . -}}
   {{- $fixed = merge $fixed (dict
     "ssl.keystore.type" "PEM"
     "ssl.truststore.type" "PEM"
-    "ssl.truststore.location" "/etc/dohle-tls/ca.crt"
-    "ensemble.tls.ca.file" "/etc/dohle-tls/ca.crt"
-    "ensemble.tls.certificate.file" "/etc/dohle-tls/tls.crt"
-    "ensemble.tls.key.file" "/etc/dohle-tls/tls.key") -}}
+    "ssl.truststore.location" "/etc/dohle-tls/ca.crt") -}}
   {{- with include "dohle.combinedKey" . }}{{ $_ := set $fixed "ssl.keystore.location" (printf "/etc/dohle-tls/%s" .) }}{{ end -}}
 {{- end -}}
 {{- if .Values.auth.users -}}
@@ -98,7 +121,7 @@ INTERNAL://:9092{{ if .Values.external.type }},EXTERNAL://:9094{{ end }}
   {{- $_ := set $options "replica.selector.class" "org.apache.kafka.common.replica.RackAwareReplicaSelector" -}}
 {{- end -}}
 {{- range $name, $value := .Values.options -}}
-  {{- if or (hasKey $fixed $name) (has $name (list "node.id" "advertised.listeners" "ensemble.secret" "sasl.enabled.mechanisms" "console.password" "declared.users" "declared.acls" "declared.quotas")) -}}
+  {{- if or (hasKey $fixed $name) (has $name (list "node.id" "advertised.listeners" "ensemble.secret" "ensemble.secret.alternate" "sasl.enabled.mechanisms" "console.password" "declared.users" "declared.acls" "declared.quotas")) -}}
     {{- fail (printf "options: the chart sets %s; remove the option and use the chart's values" $name) -}}
   {{- end -}}
   {{- if kindIs "map" $value -}}

@@ -66,7 +66,11 @@ spec:
         - name: KAFKA_NODE_ID
           valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
         - name: KAFKA_ENSEMBLE_SECRET
-          valueFrom: {secretKeyRef: {name: {{ quote $secret }}, key: ensemble}}
+          valueFrom: {secretKeyRef: {name: {{ quote $secret }}, key: {{ include "dohle.peerSecretKeys" . | splitList " " | first }}}}
+        {{- with (.Values.peers).alternateSecretKey }}
+        - name: KAFKA_ENSEMBLE_SECRET_ALTERNATE
+          valueFrom: {secretKeyRef: {name: {{ quote $secret }}, key: {{ . }}}}
+        {{- end }}
         {{- if .Values.racks.fromZones }}
         - name: KAFKA_BROKER_RACK
           valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
@@ -134,7 +138,7 @@ spec:
       volumeMounts:
         - {name: data, mountPath: /data}
         - {name: config, mountPath: /etc/dohle, readOnly: true}
-        {{- if include "dohle.tlsSecret" . }}
+        {{- if include "dohle.peerTlsSecret" . }}
         - {name: tls, mountPath: /etc/dohle-tls, readOnly: true}
         {{- end }}
         {{- range $index, $mounted := .Values.secretMounts }}
@@ -156,7 +160,7 @@ spec:
           - {path: pre-stop, fieldRef: {fieldPath: "metadata.annotations['dohle/pre-stop']"}}
           - {path: stopping/pod, fieldRef: {fieldPath: metadata.name}}
           {{- end }}
-    {{- with include "dohle.tlsSecret" . }}
+    {{- with include "dohle.peerTlsSecret" . }}
     - name: tls
       secret: {secretName: {{ quote . }}, defaultMode: 288}  # 0440
     {{- end }}

@@ -24,6 +24,15 @@
 {{- if and .Values.tls.combinedKey (not (include "dohle.tlsSecret" .)) -}}
   {{- fail "TLS stays off without tls.secretName; set it to the Secret that contains tls.combinedKey" -}}
 {{- end -}}
+{{- if and (.Values.peers).tlsSecretName (include "dohle.tlsSecret" .) -}}
+  {{- fail "the certificate in tls also covers peer connections; remove peers.tlsSecretName" -}}
+{{- end -}}
+{{- if and (ne (include "dohle.peerTlsMode" .) "require") (not (.Values.peers).tlsSecretName) -}}
+  {{- fail "peers.tlsMode applies only to peers.tlsSecretName; set that value, or set peers.tlsMode to require" -}}
+{{- end -}}
+{{- if and (.Values.peers).alternateSecretKey (ne (include "dohle.peerTlsMode" .) "require") -}}
+  {{- fail "only one peer credential can change at a time; finish the change of peers.tlsMode or of peers.alternateSecretKey first" -}}
+{{- end -}}
 {{- if and (hasKey .Values.options "shutdown.timeout.ms") (not (int (get .Values.options "shutdown.timeout.ms"))) -}}
   {{- fail "options: shutdown.timeout.ms must be a positive number without a unit, because it also sets the pod's grace period" -}}
 {{- end -}}

@@ -14,7 +14,7 @@
 {{- range $broker.env }}
   {{- if has .name (list "KAFKA_NODE_ID" "KAFKA_BROKER_RACK") }}
     {{- $env = append $env (dict "name" .name "value" "0") }}
-  {{- else if regexMatch "^(KAFKA_ENSEMBLE_SECRET|PASSWORD_[0-9]+|KAFKA_SSL_KEYSTORE_(KEY|CERTIFICATE_CHAIN)_FILE)$" .name }}
+  {{- else if regexMatch "^(KAFKA_ENSEMBLE_SECRET(_ALTERNATE)?|PASSWORD_[0-9]+|KAFKA_SSL_KEYSTORE_(KEY|CERTIFICATE_CHAIN)_FILE)$" .name }}
     {{- $env = append $env (dict "name" (trimSuffix "_FILE" .name) "value" "placeholder-for-the-preflight-check") }}
   {{- else }}
     {{- $env = append $env . }}

@@ -26,18 +26,47 @@
   {{- $secret := .Values.existingSecret | default $name -}}
   {{- $data := (lookup "v1" "Secret" .Release.Namespace $secret).data | default dict -}}
   {{- range without (include "dohle.secretKeys" . | splitList " ") "console-password" -}}
-    {{- if and $.Values.existingSecret (not (regexMatch (ternary "." "^\\s*[^,;\\s]+\\s*$" (eq . "ensemble")) (get $data . | b64dec))) -}}
+    {{- if and $.Values.existingSecret (not (regexMatch (ternary "." "^\\s*[^,;\\s]+\\s*$" (hasPrefix "ensemble" .)) (get $data . | b64dec))) -}}
       {{- fail (printf "the Secret %s lacks a valid key %s; add it before the upgrade, without commas, semicolons or spaces" $secret .) -}}
     {{- end -}}
   {{- end -}}
-  {{- $previous := dig "KAFKA_ENSEMBLE_SECRET" "valueFrom" "secretKeyRef" "name" $secret $env -}}
-  {{- with dig "data" "ensemble" "" (lookup "v1" "Secret" .Release.Namespace $previous) -}}
-    {{- if and (ne . (get $data "ensemble")) (not ($.Values.rollout).manual) -}}
-      {{- fail (printf "the key ensemble differs between the Secrets %s and %s, which would split the cluster; copy the key" $previous $secret) -}}
+
+  {{- /* Every ready pod counts, because the rollout of the previous step may be unfinished. A key that does not exist yet matches no secret. */ -}}
+  {{- $keys := include "dohle.peerSecretKeys" . | splitList " " -}}
+  {{- $accepted := list -}}
+  {{- range $keys }}{{ $accepted = append $accepted (get $data .) }}{{ end -}}
+  {{- $tlsStep := include "dohle.peerTlsStep" (include "dohle.options" .) -}}
+  {{- range $podName := ternary list $ready (not (not (.Values.rollout).manual)) -}}
+    {{- $pod := get $.pods $podName -}}
+    {{- $references := list -}}
+    {{- range $pod.spec.containers -}}
+      {{- if eq .name "dohle" -}}
+        {{- range .env -}}
+          {{- if and (regexMatch "^KAFKA_ENSEMBLE_SECRET(_ALTERNATE)?$" .name) (.valueFrom).secretKeyRef -}}
+            {{- $references = append $references .valueFrom.secretKeyRef -}}
+          {{- end -}}
+        {{- end -}}
+      {{- end -}}
+    {{- end -}}
+    {{- $theirs := list -}}
+    {{- range $references }}{{ $theirs = append $theirs (dig "data" .key "" (lookup "v1" "Secret" $.Release.Namespace .name)) }}{{ end -}}
+    {{- if and (first $theirs) (not (and (has (first $theirs) $accepted) (has (first $accepted) $theirs))) -}}
+      {{- $previous := first $references -}}
+      {{- if and (ne $previous.name $secret) (eq $previous.key (first $keys)) -}}
+        {{- fail (printf "the key %s differs between the Secrets %s and %s, which would split the cluster; copy the key" $previous.key $previous.name $secret) -}}
+      {{- end -}}
+      {{- fail (printf "%s and the new pods would reject each other's peer secret; first add the new key as peers.alternateSecretKey, then swap it with peers.secretKey, then remove it, and let each rollout finish" $podName) -}}
+    {{- end -}}
+    {{- /* checks.yaml rejects turning TLS on or off with the values in tls. */ -}}
+    {{- $options := dig "metadata" "annotations" "dohle/options" "" $pod -}}
+    {{- if and $options (not (include "dohle.tlsSecret" $)) (not (contains `"ssl.truststore.location" = "/etc/dohle-tls/` $options)) -}}
+      {{- if not (has (sub $tlsStep (include "dohle.peerTlsStep" $options) | toString) (list "-1" "0" "1")) -}}
+        {{- fail (printf "%s and the new pods would disagree about TLS for peer connections; change peers.tlsMode one step at a time, in the order allow, prefer, require or its reverse, and let each rollout finish" $podName) -}}
+      {{- end -}}
     {{- end -}}
   {{- end -}}
 
-  {{- $tls := include "dohle.tlsSecret" . -}}
+  {{- $tls := include "dohle.peerTlsSecret" . -}}
   {{- if or .Values.tls.generate .Values.tls.issuerRef -}}
     {{- range $running.volumes -}}
       {{- if and (eq .name "tls") (ne .secret.secretName $tls) -}}
