@@ -35,10 +35,10 @@ pub(crate) fn topic_access(ctx: &RequestContext, operation: Operation, topic: &A
 }
 
 /// Records a change that a query has made.
-pub(crate) fn topic_change(
+pub(crate) fn query_change(
     ctx: &RequestContext,
     action: &str,
-    topic: &str,
+    (kind, name): (&'static str, &str),
     fields: &[(&'static str, String)],
 ) {
     if is_audited(ctx) {
@@ -47,11 +47,7 @@ pub(crate) fn topic_change(
             .map(|(name, value)| (*name, Value::text(value)));
         let details = Value::Object(vec![("request", Value::Object(fields.collect()))]);
         let event = Event::new(Kind::Change, Outcome::Success, actor(ctx), action);
-        let event = || {
-            event
-                .with_resource("TOPIC", Some(topic))
-                .with_details(&details)
-        };
+        let event = || event.with_resource(kind, Some(name)).with_details(&details);
         ctx.node.hooks.emit(event);
     }
 }

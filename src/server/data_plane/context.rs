@@ -242,6 +242,10 @@ impl peer_requests::Sender for RequestContext {
     }
 
     fn record_change(&self, action: &str, topic: &str, fields: &[(&'static str, String)]) {
-        crate::audit::topic_change(self, action, topic, fields);
+        crate::audit::query_change(self, action, ("TOPIC", topic), fields);
+    }
+
+    fn record_cluster_change(&self, action: &str, fields: &[(&'static str, String)]) {
+        crate::audit::query_change(self, action, ("CLUSTER", CLUSTER), fields);
     }
 }

@@ -87,6 +87,9 @@ pub trait Sender: Sync {
 
     /// Records in the audit log that the query has changed a topic. The request's `fields` must contain no secret.
     fn record_change(&self, _action: &str, _topic: &str, _fields: &[(&'static str, String)]) {}
+
+    /// Like `record_change`, for a change of the cluster.
+    fn record_cluster_change(&self, _action: &str, _fields: &[(&'static str, String)]) {}
 }
 
 /// Serves one type of query. Any client can be the sender, so the handler must authorize everything that it returns.

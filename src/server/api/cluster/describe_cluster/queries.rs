@@ -31,6 +31,10 @@ impl Sender for OnBehalf<'_> {
     fn record_change(&self, action: &str, topic: &str, fields: &[(&'static str, String)]) {
         self.node.record_change(action, topic, fields);
     }
+
+    fn record_cluster_change(&self, action: &str, fields: &[(&'static str, String)]) {
+        self.node.record_cluster_change(action, fields);
+    }
 }
 
 /// Serves no query if the request names a user, and the name is invalid or the sender is not a node.
