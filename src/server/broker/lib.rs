@@ -37,6 +37,7 @@ mod kill;
 mod listeners;
 mod live_config;
 mod login_warnings;
+pub mod membership;
 mod metadata_repair;
 pub mod offline_audit;
 mod option_drift;

@@ -36,7 +36,7 @@ use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 use dohle_service::{Context, Service, Stop, records};
 use dohle_zab::Role;
-use node_options::NodeOptions;
+pub(crate) use node_options::NodeOptions;
 use warnings::Warnings;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -80,9 +80,17 @@ async fn monitor(service: &OptionDrift, node: &Node) {
     let compared =
         spawn_blocking(move || first_users::states(&config, image.security(), &previous));
     own.first_users = compared.await.unwrap_or_default();
+    own.directory = node
+        .partitions
+        .logs()
+        .dirs()
+        .iter()
+        .find_map(|dir| dir.id());
     let mut warnings = Warnings::default();
     loop {
         if node.metadata.leader().is_some() {
+            let status = node.metadata.last_status();
+            own.is_voter = status.map(|status| status.voters.contains(node.id));
             publish(node, &own).await;
         }
         if let Some(found) = differences(service, node).await {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::declared_access::DeclarationGuard;
 use crate::listeners::ClientListeners;
+use crate::membership::MembershipQueries;
 use crate::option_drift::OptionDrift;
 use crate::storage::StorageThreads;
 use crate::vetting::Vetting;
@@ -89,6 +90,7 @@ pub(crate) fn list(
         Arc::new(Balancer),
         Arc::new(DeclarationGuard),
         Arc::new(OptionDrift::default()),
+        Arc::new(MembershipQueries),
         Arc::new(Task("cluster-events", cluster_events::run)),
         Arc::new(Task("group-lag", |node, stop| async move {
             group_lag::run(&node.group_lag, &node.share_context, stop).await;

@@ -56,7 +56,7 @@ pub(crate) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, Broke
 }
 
 /// The identity of a process that only requests the voters, and does not join.
-fn hello(config: &BrokerConfig) -> Hello {
+pub(crate) fn hello(config: &BrokerConfig) -> Hello {
     Hello {
         version: PROTOCOL_VERSION,
         cluster_id: None,

@@ -1,4 +1,4 @@
-//! The metadata record in which a node publishes the static options that are compared. It contains no secret.
+//! The metadata record in which a node publishes the static options that are compared, and the facts that `membership` needs. It contains no secret.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ use crate::registration::is_broker;
 use dohle_base::cold::CollectMap;
 use dohle_base::config::BrokerConfig;
 use dohle_base::config::broker::absolute;
-use dohle_base::types::NodeId;
+use dohle_base::types::{NodeId, TopicId};
 use dohle_controller::MetadataImage;
 use dohle_service::records::{OpaqueRecord, ServiceRecord};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub(super) struct NodeOptions {
+pub(crate) struct NodeOptions {
     /// Identifies the process. A later process of an older release leaves the record unchanged.
     #[n(0)]
     process: u64,
@@ -39,7 +39,16 @@ pub(super) struct NodeOptions {
     #[n(7)]
     pub values: BTreeMap<String, String>,
     #[n(8)]
-    pub first_users: Vec<FirstUser>,
+    pub(super) first_users: Vec<FirstUser>,
+    /// `ensemble.listener`. The host may be empty, or another wildcard.
+    #[n(9)]
+    pub peer_listener: Option<String>,
+    /// The directory id with which the node would vote.
+    #[n(10)]
+    pub directory: Option<TopicId>,
+    /// Whether the node was a voter when it last ran. A node that is down keeps this value after its removal from the voters.
+    #[n(11)]
+    pub is_voter: Option<bool>,
 }
 
 impl ServiceRecord for NodeOptions {
@@ -62,7 +71,7 @@ pub(super) fn address(host: &str, port: u16) -> String {
 }
 
 impl NodeOptions {
-    /// Leaves `first_users` empty.
+    /// Leaves `first_users`, `directory` and `is_voter` empty.
     pub fn of(config: &BrokerConfig, incarnation: Uuid) -> Self {
         let voters = config.ensemble_voters.iter();
         let voters = voters.map(|voter| (NodeId(voter.node), address(&voter.host, voter.port)));
@@ -79,6 +88,9 @@ impl NodeOptions {
             metadata_dir: dir.unwrap_or_default().display().to_string(),
             values,
             first_users: Vec::new(),
+            peer_listener: config.ensemble_listener.as_ref().map(ToString::to_string),
+            directory: None,
+            is_voter: None,
         }
     }
 
