@@ -39,6 +39,7 @@ mod partition_capacity;
 mod process;
 mod quotas;
 mod registry;
+mod replace_node;
 mod replica_sessions;
 mod secrets;
 mod share_groups;

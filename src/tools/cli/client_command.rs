@@ -3,7 +3,9 @@
 use clap::Subcommand;
 use dohle_command::connect::Cluster;
 
-use crate::admin::{acls, brokers, configs, groups, quotas, reassign, topics, transactions, users};
+use crate::admin::{
+    acls, brokers, configs, groups, quotas, reassign, topics, transactions, users, voters,
+};
 use crate::monitoring::{explain, top};
 use crate::records::{consume, produce};
 use crate::storage::{log, retention};
@@ -49,9 +51,12 @@ client_commands! {
     /// List, set and remove client quotas
     #[command(visible_alias = "quota")]
     Quotas(quotas::Quotas),
-    /// List the brokers of the cluster
+    /// List the brokers of the cluster, or replace a node
     #[command(visible_alias = "broker")]
     Brokers(brokers::Brokers),
+    /// List, add and remove the voters, which elect the active controller
+    #[command(visible_alias = "voter")]
+    Voters(voters::Voters),
     /// Move the replicas of a topic to other brokers
     Reassign(reassign::Reassign),
     /// List transactional ids and describe transactions

@@ -1,6 +1,6 @@
-//! `dohle brokers`: lists the brokers of a cluster, with the number of replicas and leaders on each.
+//! `dohle brokers`: lists the brokers of a cluster, with the number of replicas and leaders on each. The subcommand is in `replace`.
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use dohle_base::cold::ColdSort;
 use dohle_client::{Client, Refusal, To};
 use dohle_command::connect::{Cluster, Failure};
@@ -8,8 +8,13 @@ use dohle_command::terminal::output::{OutputArgs, Rows};
 use dohle_protocol::messages::DescribeClusterRequest;
 use serde_json::json;
 
+use super::replace::{self, ReplaceArgs};
+
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct Brokers {
+    #[command(subcommand)]
+    change: Option<Change>,
     /// Accepted by analogy with `dohle topics list`
     #[arg(hide = true, value_name = "ACTION", value_parser = ["list", "ls"])]
     _action: Option<String>,
@@ -17,8 +22,19 @@ pub struct Brokers {
     output: OutputArgs,
 }
 
+#[derive(Debug, Subcommand)]
+enum Change {
+    /// Replace a node that is permanently down with a running one
+    ///
+    /// The command gives the old node's vote to the new node, restores the old node's replicas from their other copies, and unregisters the old node. It shows these steps and asks for confirmation first. After an interruption, repeat the command.
+    Replace(ReplaceArgs),
+}
+
 pub fn run(brokers: Brokers, cluster: &Cluster) -> Result<(), String> {
-    cluster.run(async |client| list(client, brokers.output).await)
+    cluster.run(async |client| match &brokers.change {
+        None => list(client, brokers.output).await,
+        Some(Change::Replace(args)) => Ok(replace::run(client, args).await?),
+    })
 }
 
 async fn list(client: &Client, output: OutputArgs) -> Result<(), Failure> {
