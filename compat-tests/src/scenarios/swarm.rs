@@ -74,8 +74,8 @@ const RUNS: &[(&str, u64, &str)] = &[
 
 /// The slips of the quick suite.
 const QUICK_SLIPS: &[&str] = &[
-    "remove-voter/step-1-while-3-is-down",
-    "replace-lost-node/step-2-on-machine-1",
+    "remove-controller/step-1-while-3-is-down",
+    "replace-lost-controller/step-2-on-machine-1",
 ];
 
 /// The slips that have lost records or availability before. The extended suite runs them, and each procedure without a slip.

@@ -87,10 +87,13 @@ const FOUR_NODES: Procedure = Procedure {
     ..THREE_NODES
 };
 
-const ADD_VOTER: &str =
+const ADD_CONTROLLER: &str =
     "kafka-metadata-quorum.sh --command-config {local-controller-properties} add-controller";
-const REMOVE_VOTER: &str = "kafka-metadata-quorum.sh remove-controller --controller-id {id} --controller-directory-id {local-directory-id}";
-const REMOVE_LOST_VOTER: &str = "kafka-metadata-quorum.sh remove-controller --controller-id {id} --controller-directory-id {directory-id}";
+const REMOVE_CONTROLLER: &str = "kafka-metadata-quorum.sh remove-controller --controller-id {id} --controller-directory-id {local-directory-id}";
+const REMOVE_LOST_CONTROLLER: &str = "kafka-metadata-quorum.sh remove-controller --controller-id {id} --controller-directory-id {directory-id}";
+const ADD_VOTER: &str = "dohle voters add {id}";
+const REMOVE_VOTER: &str = "dohle voters remove {id} --yes";
+pub const REPLACE: &str = "dohle brokers replace {id} --with 4 --yes";
 const DRAIN: &str = "dohle drain {id}";
 pub const UNREGISTER: &str = "kafka-cluster.sh unregister --id {id}";
 const IN_SYNC: Act = Await(Condition::InSync);
@@ -110,53 +113,63 @@ pub const ADVERTISE_MOVED_LISTENER: Act = Edit("advertised.listeners=CLIENT://{o
 pub const PROCEDURES: &[Procedure] = &[
     Procedure {
         name: "add-broker",
-        manual: ("replicas.md", &["Add the new node"]),
+        manual: ("replicas.md", &["Add a node"]),
         steps: &[on(5, Start)],
         has_start_slips: true,
         ..FOUR_NODES
     },
     Procedure {
         name: "add-voter",
-        manual: ("replicas.md", &["Add the new node"]),
+        manual: ("replicas.md", &["Change the voters"]),
         steps: &[on(4, Run(ADD_VOTER))],
         ..FOUR_NODES
     },
     Procedure {
         name: "remove-voter",
-        manual: ("replicas.md", &["Remove the old node"]),
+        manual: ("replicas.md", &["Change the voters"]),
         steps: &[on(2, Run(REMOVE_VOTER))],
+        ..THREE_NODES
+    },
+    // Kafka's tool checks nothing, so these two procedures test the controller's own checks.
+    Procedure {
+        name: "remove-controller",
+        manual: ("replicas.md", &["Change the voters"]),
+        steps: &[on(2, Run(REMOVE_CONTROLLER))],
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "replace-lost-controller",
+        manual: ("replicas.md", &["Change the voters"]),
+        setup: &[on(2, Kill)],
+        steps: &[
+            on(4, Start),
+            on(4, Run(ADD_CONTROLLER)),
+            about(2, REMOVE_LOST_CONTROLLER),
+        ],
         ..THREE_NODES
     },
     Procedure {
         name: "remove-broker",
-        manual: ("replicas.md", &["Remove the old node"]),
+        manual: ("replicas.md", &["Remove a node"]),
         steps: &[on(4, Run(DRAIN)), on(4, Stop), on(4, Run(UNREGISTER))],
         ..FOUR_NODES
     },
     Procedure {
         name: "replace-node",
-        manual: ("replicas.md", &["Replace a node"]),
+        manual: ("replicas.md", &["Add a node", "Replace a node"]),
         steps: &[
             on(4, Start),
-            on(4, Run(ADD_VOTER)),
             on(2, Run(DRAIN)),
-            on(2, Run(REMOVE_VOTER)),
             on(2, Stop),
-            on(2, Run(UNREGISTER)),
+            about(2, REPLACE),
         ],
         ..THREE_NODES
     },
     Procedure {
         name: "replace-lost-node",
-        manual: ("replicas.md", &["If the old node is permanently down"]),
+        manual: ("replicas.md", &["Add a node", "Replace a node"]),
         setup: &[on(2, Kill)],
-        steps: &[
-            on(4, Start),
-            on(4, Run(ADD_VOTER)),
-            about(2, DRAIN),
-            about(2, REMOVE_LOST_VOTER),
-            about(2, UNREGISTER),
-        ],
+        steps: &[on(4, Start), about(2, REPLACE)],
         ..THREE_NODES
     },
     Procedure {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::procedures::{Act, PROCEDURES, Procedure, Step, UNREGISTER, on};
+use super::procedures::{Act, PROCEDURES, Procedure, REPLACE, Step, UNREGISTER, on};
 use super::starts::WrongStart;
 
 /// The first number is the index of a step, and the second is a node.
@@ -118,7 +118,7 @@ impl Procedure {
         let removals = self
             .steps
             .iter()
-            .filter(|step| step.act == Act::Run(UNREGISTER));
+            .filter(|step| matches!(step.act, Act::Run(UNREGISTER | REPLACE)));
         slips.extend(removals.map(|step| Slip::StartAfterRemoval(step.node)));
         slips
     }
