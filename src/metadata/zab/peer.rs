@@ -64,6 +64,8 @@ pub struct Peer {
     pub named: Voters,
     /// Whether this node consults its peers before it participates. Cleared once it has been up to date with a leader.
     pub awaits_peers: bool,
+    /// `PeerOptions::asks`.
+    pub(crate) asks: bool,
     pub decision: Decision,
     pub answers: BTreeMap<NodeId, Answer>,
     /// Why this node must stop. Once set, the peer does nothing more.
@@ -139,6 +141,7 @@ impl Peer {
             wanted_cluster: options.wanted_cluster,
             named,
             awaits_peers: options.asks,
+            asks: options.asks,
             decision: Decision::Found,
             answers: BTreeMap::new(),
             ended: None,

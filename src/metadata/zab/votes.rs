@@ -172,11 +172,17 @@ impl Peer {
         }
     }
 
+    /// A node that has followed a leader without receiving a proposal is still new. It could otherwise bootstrap a second cluster together with
+    /// a voter that has lost its disk.
+    fn consults_peers(&self) -> bool {
+        self.awaits_peers || self.asks && self.is_new()
+    }
+
     pub(crate) fn decide_founding(&self) -> Decision {
         if let Some(conflict) = &self.ended {
             return Decision::Refuse(conflict.clone());
         }
-        if !self.awaits_peers && self.rival.is_none() || mutated!(self, FoundsWithoutAllVoters) {
+        if !self.consults_peers() && self.rival.is_none() || mutated!(self, FoundsWithoutAllVoters) {
             return Decision::Found;
         }
         let cluster = self.cluster_id.as_deref();
@@ -246,7 +252,7 @@ impl Peer {
 
     /// Restarts the election if this node has just become able, or unable, to participate. A follower or leader continues.
     pub(crate) fn reconsider(&mut self) {
-        let is_settled = !self.awaits_peers && self.is_participating();
+        let is_settled = !self.consults_peers() && self.is_participating();
         if is_settled || !matches!(self.role, Role::Looking(_)) {
             return;
         }

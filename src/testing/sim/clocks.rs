@@ -205,6 +205,6 @@ fn every_mutation_is_found() {
             0,
             "tombstone expires early",
         ),
-        (Some(Mutation::IgnoreAges), 0, "retention has stopped"),
+        (Some(Mutation::IgnoreAges), 3, "retention has stopped"),
     ]);
 }

@@ -589,3 +589,24 @@ fn an_observer_with_the_first_proposal_blocks_only_voters_that_may_have_been_wip
         }
     }
 }
+
+#[test]
+fn a_voter_that_has_followed_without_a_proposal_bootstraps_no_second_cluster() {
+    let mut ensemble = Ensemble::new(3);
+    for node in 1..=3 {
+        one_of_three(&mut ensemble, node, node as u128);
+    }
+    while !ensemble.peer(2).is_current() {
+        assert!(ensemble.deliver_one());
+    }
+    assert!(ensemble.peer(2).is_new() && ensemble.leader() == 3);
+    ensemble.cut(2, 3);
+    ensemble.settle();
+    ensemble.propose(3, "a");
+    ensemble.run();
+    ensemble.crash(3);
+    empty(&mut ensemble, 1);
+    one_of_three(&mut ensemble, 1, 11);
+    ensemble.advance(5_000);
+    assert_eq!(ensemble.leaders(), [0; 0]);
+}
