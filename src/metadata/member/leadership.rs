@@ -405,11 +405,13 @@ fn reject_quorum_sets(command: &Command, obstacle: ReleaseObstacle) -> Option<Re
     })
 }
 
-/// A voter is identified by both node id and directory id. The message is the same as in Kafka's controller.
+/// A voter is identified by both node id and directory id, unless no disk holds its vote. The message is the same as in Kafka's controller.
 fn check_removed(voters: &Voters, node: NodeId, directory: Uuid) -> Result<(), ApiError> {
     let recorded = voters.get(node).map(|voter| voter.directory);
     match recorded {
-        Some(recorded) if recorded.is_none_or(|known| known == directory) => Ok(()),
+        Some(recorded) if recorded.is_none_or(|known| known == directory || known.is_nil()) => {
+            Ok(())
+        }
         _ => {
             let reason = format!(
                 "Cannot remove voter {node} with directory id {} because it is not in the set of voters.",

@@ -182,7 +182,8 @@ impl Peer {
         if let Some(conflict) = &self.ended {
             return Decision::Refuse(conflict.clone());
         }
-        if !self.consults_peers() && self.rival.is_none() || mutated!(self, FoundsWithoutAllVoters) {
+        if !self.consults_peers() && self.rival.is_none() || mutated!(self, FoundsWithoutAllVoters)
+        {
             return Decision::Found;
         }
         let cluster = self.cluster_id.as_deref();

@@ -22,10 +22,7 @@ pub enum LinkError {
     #[error(
         "ensemble.listener: cannot listen on {address}: {error}. The default is the entry for this node.id in ensemble.voters; check both options"
     )]
-    Listen {
-        address: String,
-        error: io::Error,
-    },
+    Listen { address: String, error: io::Error },
     #[error(
         "ensemble.listener: {0} is reachable from other machines, but neither ensemble.secret nor ensemble.tls.* is set, so anybody could \
          join the ensemble. Set one of them, or listen on localhost. On a trusted network, set ensemble.plaintext instead"

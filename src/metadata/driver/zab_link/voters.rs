@@ -16,6 +16,21 @@ pub async fn fetch(
     hello: Hello,
     address: &Address,
 ) -> Result<Voters, String> {
+    let (responder, voters) = exchange(options, hello, address).await?;
+    // Use the address that just worked, even if the voter list has a different one. A node that started alone has no recorded address.
+    let here = Voter::at(address.host.clone(), address.port);
+    Ok(match voters.contains(responder) {
+        true => voters.with(responder, here),
+        false => voters,
+    })
+}
+
+/// Returns the id of the node at the address, and its voters.
+pub async fn exchange(
+    options: &LinkOptions,
+    hello: Hello,
+    address: &Address,
+) -> Result<(NodeId, Voters), String> {
     let terms = Terms {
         own: Opening {
             hello,
@@ -35,13 +50,5 @@ pub async fn fetch(
         });
         Ok((peer.hello.node, voters.await?))
     };
-    let (responder, voters) = exchange
-        .await
-        .map_err(|failure: Failure| failure.to_string())?;
-    // Use the address that just worked, even if the voter list has a different one. A node that started alone has no recorded address.
-    let here = Voter::at(address.host.clone(), address.port);
-    Ok(match voters.contains(responder) {
-        true => voters.with(responder, here),
-        false => voters,
-    })
+    (exchange.await).map_err(|failure: Failure| failure.to_string())
 }

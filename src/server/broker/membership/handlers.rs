@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{
-    BrokerState, Connection, Describe, Drain, Membership, PeerAddress, Probe, QueryError, report,
-};
+use super::{BrokerState, Describe, Drain, Membership, PeerAddress, Probe, QueryError, report};
 use crate::option_drift::NodeOptions;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::NodeId;
@@ -23,7 +21,6 @@ use dohle_node::peer_requests::{QueryHandler, Sender};
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 use dohle_service::Service;
-use dohle_zab::Voters;
 
 /// A query waits at most twice, and a client waits five seconds for its response.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -167,7 +164,7 @@ async fn drain(node: &Node, sender: &dyn Sender, broker: NodeId) -> Result<(), Q
 
 async fn probe(node: &Node, sender: &dyn Sender, request: Probe) -> Result<(), QueryError> {
     authorize(sender, Operation::Alter)?;
-    let (membership, image) = observe(node).await?;
+    let (_, image) = observe(node).await?;
     let config = node.config();
     let options = LinkOptions::of(&config);
     let options = options.map_err(|error| QueryError::Rejected(error.to_string()))?;
@@ -179,68 +176,12 @@ async fn probe(node: &Node, sender: &dyn Sender, request: Probe) -> Result<(), Q
     }
     let PeerAddress { host, port } = request.address.clone();
     let address = Address { host, port };
-    let fetched = timeout(TIMEOUT, voters::fetch(&options, hello, &address)).await;
-    let fetched = fetched.unwrap_or_else(|_| Err("the connection timed out".to_owned()));
-    match other_responder(
-        &membership,
-        &fetched.map_err(QueryError::Rejected)?,
-        &request,
-    ) {
-        Some(other) => Err(QueryError::Rejected(format!(
+    let exchanged = timeout(TIMEOUT, voters::exchange(&options, hello, &address)).await;
+    let exchanged = exchanged.unwrap_or_else(|_| Err("the connection timed out".to_owned()));
+    match exchanged.map_err(QueryError::Rejected)? {
+        (responder, _) if responder.0 == request.node => Ok(()),
+        (other, _) => Err(QueryError::Rejected(format!(
             "the address belongs to node {other}"
         ))),
-        None => Ok(()),
-    }
-}
-
-/// The other running node that has responded to the probe, if any.
-///
-/// A voter is recognized under any name, because `fetched` lists it at the probed address. An observer is recognized only at the addresses that
-/// the options suggest, because `voters::fetch` does not return the responder's id.
-fn other_responder(membership: &Membership, fetched: &Voters, probe: &Probe) -> Option<i32> {
-    let Probe { node, address } = probe;
-    let members = membership.members.iter();
-    let mut others =
-        members.filter(|member| member.id != *node && member.connection != Connection::Down);
-    let responder = others.find(|member| {
-        let voter = fetched.get(NodeId(member.id));
-        voter.is_some_and(|voter| voter.host == address.host && voter.port == address.port)
-            || member.peer_addresses.contains(address)
-    });
-    responder.map(|member| member.id)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::membership::Member;
-    use dohle_zab::Voter;
-
-    #[test]
-    fn a_probe_rejects_the_address_of_another_running_node() {
-        let member = |id, connection| Member {
-            id,
-            connection,
-            peer_addresses: vec![format!("host{id}:9").parse().unwrap()],
-            ..Member::default()
-        };
-        let running = [1, 4, 5].map(|id| member(id, Connection::UpToDate));
-        let membership = Membership {
-            members: [&running[..], &[member(2, Connection::Down)]].concat(),
-            ..Membership::default()
-        };
-        let fetched = [(1, "alias1"), (2, "host2")];
-        let fetched = Voters::new(fetched.map(|(id, host)| (NodeId(id), Voter::at(host, 9))));
-        for (address, expected) in [
-            ("host4:9", None),
-            ("alias1:9", Some(1)),
-            ("host5:9", Some(5)),
-            // The new node may take over the address of the node that it replaces.
-            ("host2:9", None),
-        ] {
-            let address = address.parse().unwrap();
-            let probe = Probe { node: 4, address };
-            assert_eq!(other_responder(&membership, &fetched, &probe), expected);
-        }
     }
 }

@@ -143,9 +143,10 @@ fn prober(cluster: &Membership, node: i32) -> To {
     best.map_or(To::Any, |member| To::Broker(member.id))
 }
 
-/// The controller accepts any directory id for a voter that has never connected, but the request must have one.
+/// The controller accepts any directory id for a voter whose vote no disk holds, but the request must have one.
 fn directory_id(member: &Member) -> TopicId {
     let known = member.directory_id.as_ref().and_then(|id| id.parse().ok());
+    let known = known.filter(|id: &TopicId| !id.is_zero());
     known.unwrap_or(TopicId(DirectoryId::UNASSIGNED.0))
 }
 

@@ -350,7 +350,8 @@ fn wait_until_ready(
 
 /// Matches both `ensemble.secret` and `ensemble.secret.file`.
 fn is_secret(option: &str) -> bool {
-    option.trim_start().starts_with("ensemble.secret")
+    let name = option.split('=').next().unwrap_or(option);
+    matches!(name.trim(), "ensemble.secret" | "ensemble.secret.file")
 }
 
 impl Node {

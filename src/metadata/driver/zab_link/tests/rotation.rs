@@ -87,7 +87,7 @@ fn changes() -> Vec<[String; 4]> {
     changes
 }
 
-/// Every combination of a secret and a certificate that a peer can present. The peers accept as much as their options permit.
+/// Every combination of a secret and a certificate that a peer can present. The peers accept both secrets, and none.
 fn peers(files: &Files) -> Vec<(String, LinkOptions)> {
     let mut peers = Vec::new();
     for secret in ["", "old", "new", "wrong"] {
@@ -96,7 +96,6 @@ fn peers(files: &Files) -> Vec<(String, LinkOptions)> {
                 "" => files.options(""),
                 store => files.options(&format!("tls=both,{store}")),
             };
-            options.tls = options.tls.map(|tls| tls.at_stage(Stage::Prefer));
             let (own, stage) = match secret {
                 "" => ("old", Stage::Allow),
                 secret => (secret, Stage::Prefer),
