@@ -38,7 +38,7 @@ jobs:
       volumes:
         - /var/lib/containers
     steps:
-      # The check `upgrade` builds the previous release from the history.
+      # The checks `upgrade` and `previous-release` build the previous release from the history.
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
