@@ -224,6 +224,8 @@ enum Message {
     SnapshotWritten(std::io::Result<u64>),
     /// A snapshot that was taken for a learner that is far behind.
     SnapshotTaken(Zxid, Vec<u8>),
+    /// A node has responded to a probe.
+    Probed(zab::Hello),
     Attach(Box<dyn MetadataListener>, oneshot::Sender<()>),
     Status(oneshot::Sender<Status>),
     Close,

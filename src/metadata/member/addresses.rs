@@ -1,12 +1,15 @@
 //! Decides whom a node dials, and keeps the voters' addresses current.
 //!
-//! A node dials the voters in its log. While it has no leader, it also dials the other nodes in `ensemble.voters`, and each node that has a leader
-//! *refers* it to that leader. One running node in either list is therefore enough to join.
+//! A node dials the voters in its log, and each node that has a leader *refers* it to that leader. After a timeout without a leader, it also tries the
+//! other nodes in `ensemble.voters`. One running node in either list is therefore enough to join.
+//!
+//! Those other nodes may be former voters, whose addresses and disks now serve another purpose. So a *probe*, which changes nothing, must first find
+//! a member of this cluster there. If that member turns out to have been made standalone, this node closes the connection instead of obeying it.
 //!
 //! A voter's address in the log changes when the voter listens at the address in its own `ensemble.voters`, and another node's option agrees.
 //! One mistyped file therefore changes nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
 
@@ -17,8 +20,9 @@ use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 use dohle_zab::founding::Decision;
 use dohle_zab::message::Standing;
+use dohle_zab::standalone::is_leap;
 use dohle_zab::voters::MAX_HOST_BYTES;
-use dohle_zab::{Message, Peer, Voter, driver_messages};
+use dohle_zab::{Hello, Message, Peer, Voter, driver_messages};
 
 /// The nodes to dial, each with its addresses in the order in which to try them.
 pub type Targets = BTreeMap<NodeId, Vec<Voter>>;
@@ -49,12 +53,18 @@ pub(crate) struct Dialing {
     leaderless_since: Option<Tick>,
     /// When this node last followed an unconfirmed leader.
     last_join: Tick,
+    last_probe: Tick,
+    /// The nodes of `ensemble.voters` that a probe has found, although the log lacks them.
+    found: BTreeSet<NodeId>,
+    /// The nodes that were found or referred to, and had been made standalone.
+    standalone: BTreeSet<NodeId>,
 }
 
 impl Dialing {
     pub(crate) fn on_leader(&mut self, has_leader: bool, now: Tick) {
         if has_leader {
             self.referrals.clear();
+            self.found.clear();
         }
         self.leaderless_since = (!has_leader).then(|| self.leaderless_since.unwrap_or(now));
     }
@@ -81,14 +91,10 @@ fn address(voter: &Voter) -> Voter {
 
 impl<H: Host> Member<H> {
     pub(crate) fn update_targets(&mut self) {
+        self.probe();
         let (voters, me) = (self.peer.voters(), self.options.node);
-        let since = self.dialing.leaderless_since;
-        // An ordinary election dials no former voter.
-        let is_searching = since.is_some_and(|since| {
-            !self.cluster.has_ever_joined || since.plus_ms(self.timeout_ms()) <= self.now.tick
-        }) && !mutated!(self, OptionsNotDialed);
         let named = (self.options.voters.iter())
-            .filter(|(node, _)| is_searching || !self.is_former_voter(*node));
+            .filter(|(node, _)| self.dialing.found.contains(node) || !self.is_former_voter(*node));
         let logged = voters.iter().filter(|_| !self.is_discovering());
         let referred = (self.dialing.referrals.values())
             .flat_map(|(leader, addresses)| addresses.iter().map(|at| (*leader, at)));
@@ -107,6 +113,70 @@ impl<H: Host> Member<H> {
         }
     }
 
+    /// An ordinary start or election probes nobody.
+    fn probe(&mut self) {
+        let (since, last) = (self.dialing.leaderless_since, self.dialing.last_probe);
+        if since.is_none_or(|since| self.now.tick < since.max(last).plus_ms(self.timeout_ms()))
+            || mutated!(self, OptionsNotDialed)
+        {
+            return;
+        }
+        self.dialing.last_probe = self.now.tick;
+        let Dialing {
+            found, standalone, ..
+        } = &self.dialing;
+        let due = self.options.voters.iter().filter(|(node, voter)| {
+            let is_known =
+                found.contains(node) || standalone.contains(node) || *node == self.options.node;
+            !is_known && has_address(voter) && self.is_former_voter(*node)
+        });
+        let probes = Vec::from_iter(due.map(|(_, voter)| Output::Probe(address(voter))));
+        self.outputs.extend(probes);
+    }
+
+    /// The node at the address of an `Output::Probe` has introduced itself.
+    pub fn on_probed(&mut self, hello: &Hello) {
+        let is_member = hello.is_new != Some(true)
+            && hello.cluster_id.is_some()
+            && (self.peer.cluster_id()).is_none_or(|own| Some(own) == hello.cluster_id.as_deref());
+        if is_member && self.leader.is_none() && !self.dialing.standalone.contains(&hello.node) {
+            let node = Some(hello.node).filter(|node| self.options.voters.contains(*node));
+            self.dialing.found.extend(node);
+        }
+    }
+
+    /// Whether this node dials `node` without the word of any voter in its log.
+    pub(crate) fn is_unvouched(&self, node: NodeId) -> bool {
+        let voters = self.peer.voters();
+        let referrals = self.dialing.referrals.iter();
+        let mut referrers = referrals
+            .filter(|(_, (leader, _))| *leader == node)
+            .peekable();
+        let is_dialed = self.dialing.found.contains(&node) || referrers.peek().is_some();
+        is_dialed && !voters.contains(node) && !referrers.any(|(by, _)| voters.contains(*by))
+    }
+
+    /// Call this with each message of an unvouched node. Returns true if the sender has a history that `dohle standalone` has split off.
+    pub(crate) fn detect_standalone(&mut self, from: NodeId, message: &Message) -> bool {
+        let epoch = match message {
+            Message::LeaderInfo { epoch, .. } => *epoch,
+            Message::Notification(notification) => match notification.standing {
+                Standing::Leading { epoch } => epoch,
+                Standing::Looking(Some(vote)) => vote.current_epoch,
+                Standing::Looking(None) | Standing::Following { .. } => return false,
+            },
+            _ => return false,
+        };
+        let own = self.peer.current_epoch().max(self.peer.last_zxid().epoch());
+        let is_standalone = !self.peer.is_new() && is_leap(own, epoch);
+        if is_standalone {
+            self.dialing.found.remove(&from);
+            self.dialing.standalone.insert(from);
+            (self.dialing.referrals).retain(|_, (leader, _)| *leader != from);
+        }
+        is_standalone
+    }
+
     /// This node waits for the reports of the nodes in `ensemble.voters`, because its log may be of another cluster.
     fn is_discovering(&self) -> bool {
         matches!(self.peer.decision(), Decision::Wait(_)) && self.peer.rival().is_none()
@@ -114,7 +184,7 @@ impl<H: Host> Member<H> {
 
     /// Whether `ensemble.voters` lists a node that the log no longer needs. A log with one voter, or with a voter that has started alone, may still
     /// grow to that list.
-    pub(crate) fn is_former_voter(&self, node: NodeId) -> bool {
+    fn is_former_voter(&self, node: NodeId) -> bool {
         let voters = self.peer.voters();
         let is_final = !self.is_discovering()
             && !self.peer.is_damaged()
@@ -149,7 +219,9 @@ impl<H: Host> Member<H> {
                 let valid = addresses.into_iter().take(MAX_REFERRED_ADDRESSES);
                 let valid = valid.filter(|(host, _)| host.len() <= MAX_HOST_BYTES);
                 let addresses = valid.map(|(host, port)| Voter::at(host, port)).collect();
-                self.dialing.referrals.insert(from, (leader, addresses));
+                if self.peer.voters().contains(from) || !self.dialing.standalone.contains(&leader) {
+                    self.dialing.referrals.insert(from, (leader, addresses));
+                }
             }
             Some(Ok(AddressMessage::Moved(node, host, port))) => {
                 let is_proved =
@@ -200,3 +272,6 @@ impl<H: Host> Member<H> {
         driver_messages::send(&mut self.peer, to, &payload);
     }
 }
+
+#[cfg(test)]
+mod tests;

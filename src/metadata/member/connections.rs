@@ -16,6 +16,8 @@ struct Connection {
     hello: Hello,
     /// This node has closed the connection, and waits for `on_disconnected`.
     is_closing: bool,
+    /// See `Member::is_unvouched`.
+    is_unvouched: bool,
 }
 
 #[derive(Default)]
@@ -62,9 +64,14 @@ impl<H: Host> Member<H> {
         }
         self.peer.meet(&hello);
         self.sessions.on_connected(node, hello.incarnation);
-        let (connections, is_closing) = (&mut self.connections, false);
+        let connection = Connection {
+            hello,
+            is_closing: false,
+            is_unvouched: self.is_unvouched(node),
+        };
+        let connections = &mut self.connections;
         connections.refusals.remove(&node);
-        (connections.connected).insert(node, Connection { hello, is_closing });
+        (connections.connected).insert(node, connection);
         connections.is_stale = true;
         self.step(Input::Connected(node), now);
         Ok(())
@@ -93,8 +100,17 @@ impl<H: Host> Member<H> {
     }
 
     pub fn on_message(&mut self, from: NodeId, message: Message, now: Now) {
-        if !self.connections.is_open(from) {
+        let Some(connection) = self.connections.connected.get(&from) else {
             return;
+        };
+        if connection.is_closing {
+            return;
+        }
+        if connection.is_unvouched && self.detect_standalone(from, &message) {
+            return self.close(
+                from,
+                "the peer is no voter in this node's log, and was made standalone",
+            );
         }
         self.sessions.on_message(from, now.tick);
         if self.peer.leader() == Some(from) && !matches!(message, Message::Notification(_)) {
@@ -108,8 +124,8 @@ impl<H: Host> Member<H> {
     /// A connection attempt has failed. `cluster` is the peer's cluster id, if it belongs to another cluster.
     pub fn on_refused(&mut self, node: NodeId, cluster: Option<String>, reason: String) {
         self.connections.refusals.insert(node, reason);
-        // The address of a former voter may belong to any cluster by now.
-        let cluster = cluster.filter(|_| !self.is_former_voter(node));
+        // The address of such a node may belong to any cluster by now.
+        let cluster = cluster.filter(|_| !self.is_unvouched(node));
         self.peer.miss(node, cluster);
     }
 
@@ -172,10 +188,14 @@ impl<H: Host> Member<H> {
         let open = (self.connections.connected.values()).filter(|it| !it.is_closing);
         let ended = open.filter_map(|it| Some((it.hello.node, self.disconnect_reason(&it.hello)?)));
         for (node, reason) in Vec::from_iter(ended) {
-            if let Some(connection) = self.connections.connected.get_mut(&node) {
-                connection.is_closing = true;
-            }
-            self.outputs.push_back(Output::Close(node, reason));
+            self.close(node, reason);
         }
+    }
+
+    fn close(&mut self, node: NodeId, reason: &'static str) {
+        if let Some(connection) = self.connections.connected.get_mut(&node) {
+            connection.is_closing = true;
+        }
+        self.outputs.push_back(Output::Close(node, reason));
     }
 }

@@ -15,7 +15,7 @@ use dohle_controller::placement::BrokerWeights;
 use dohle_controller::snapshot::RecordsError;
 use dohle_controller::{ConfigSchema, MetadataDelta, MetadataImage};
 use dohle_zab::founding::Conflict;
-use dohle_zab::{EnsembleError, Hello, Message, Persist, Proposal, Snapshot, Voters};
+use dohle_zab::{EnsembleError, Hello, Message, Persist, Proposal, Snapshot, Voter, Voters};
 
 /// A reading of the node's clocks.
 #[derive(Debug, Clone, Copy, Default)]
@@ -75,6 +75,8 @@ pub enum Output<W> {
     Close(NodeId, &'static str),
     /// From now on, dial these nodes whenever they are not connected. Other connections stay open.
     Dial(Targets),
+    /// Ask the node at this address for its identity, without a peer connection. If it responds, call `on_probed`.
+    Probe(Voter),
     /// Use this identity in future handshakes.
     Identify(Identity),
     /// Make the writes durable, and then call `on_durable`.
@@ -124,7 +126,7 @@ pub enum Event {
     /// This leader has proposed a requested change of the voters.
     VotersChanged(Voters),
     /// This leader has proposed a voter's new address.
-    VoterMoved(NodeId),
+    VoterMoved(NodeId, Voter),
     Formatted(String),
     /// This leader has proposed the cluster mark of an upgraded cluster.
     Marked,

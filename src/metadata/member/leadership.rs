@@ -267,9 +267,12 @@ impl<H: Host> Member<H> {
             return true;
         };
         voter.directory = logged.directory;
-        let is_proposed = self.peer.change_voters(Change::Update(node, voter)).is_ok();
+        let is_proposed = self
+            .peer
+            .change_voters(Change::Update(node, voter.clone()))
+            .is_ok();
         match &mut self.leadership {
-            _ if is_proposed => self.report(Event::VoterMoved(node)),
+            _ if is_proposed => self.report(Event::VoterMoved(node, voter)),
             Some(leadership) => drop(leadership.moved.insert(node)),
             None => {}
         }

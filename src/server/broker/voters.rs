@@ -69,10 +69,11 @@ pub(crate) fn hello(config: &BrokerConfig) -> Hello {
     }
 }
 
-/// Sets `ensemble.voters`. Fails without changing anything if this node is one of the voters, or if no voter has an address.
+/// Sets `ensemble.voters`. Fails without changing anything if another disk is a voter with this node's id, or if no voter has an address.
 fn name(config: &mut BrokerConfig, voters: &Voters) -> Result<(), String> {
     let node = NodeId(config.node_id);
-    if voters.contains(node) {
+    // A node can be made a voter after it has joined.
+    if voters.contains(node) && !on_disk(config).is_some_and(|own| own.contains(node)) {
         return Err(format!(
             "node {node} is already a voter: use a different node.id, or add controller to process.roles"
         ));

@@ -7,7 +7,7 @@ use crate::trace_format::brief;
 use crate::world::{Event, World};
 use dohle_base::types::NodeId;
 use dohle_zab::admission::{admit, is_of_same_founding};
-use dohle_zab::{Hello, Refusal};
+use dohle_zab::{Hello, Refusal, Voter};
 
 impl World {
     /// Schedules a connection after the drivers' usual short delay.
@@ -94,6 +94,17 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    pub(crate) fn probe(&mut self, node: NodeId, address: &Voter) {
+        let found = self.servers.values().find(|it| it.address() == *address);
+        let hello = found.and_then(|it| Some(it.running.as_ref()?.identity.hello.clone()));
+        let is_reached =
+            |it: &Hello| !self.network.is_cut(node, it.node) && self.admit(node, it).is_ok();
+        if let Some(hello) = hello.filter(is_reached) {
+            self.process(node).member.on_probed(&hello);
+            self.wake_at(node, self.now + self.plan.latency);
+        }
     }
 
     pub(crate) fn close(&mut self, node: NodeId, other: NodeId) {

@@ -85,6 +85,7 @@ impl World {
                 targets.keys().for_each(|to| self.connect_soon(node, *to));
                 self.process(node).targets = targets;
             }
+            Output::Probe(address) => self.probe(node, &address),
             Output::Identify(identity) => self.process(node).identity = identity,
             Output::Persist(persist) => return Ok(Some(DiskWork::Persist(persist))),
             Output::Quarantine(_) => self.on_divergence(node)?,
@@ -156,7 +157,7 @@ impl World {
                 self.observe(Observation::Established { node, epoch })?;
             }
             MemberEvent::VotersChanged(voters) => self.check_change(node, &voters)?,
-            MemberEvent::VoterMoved(_) => count("new addresses", 1),
+            MemberEvent::VoterMoved(..) => count("new addresses", 1),
             MemberEvent::Violation { .. } | MemberEvent::Undecodable(_) => {
                 return violated(Property::Sanity, format!("{node} reports {event:?}"));
             }

@@ -19,18 +19,18 @@ pub async fn fetch(
     let (responder, voters) = exchange(options, hello, address).await?;
     // Use the address that just worked, even if the voter list has a different one. A node that started alone has no recorded address.
     let here = Voter::at(address.host.clone(), address.port);
-    Ok(match voters.contains(responder) {
-        true => voters.with(responder, here),
+    Ok(match voters.contains(responder.node) {
+        true => voters.with(responder.node, here),
         false => voters,
     })
 }
 
-/// Returns the id of the node at the address, and its voters.
+/// Returns the identity of the node at the address, and its voters.
 pub async fn exchange(
     options: &LinkOptions,
     hello: Hello,
     address: &Address,
-) -> Result<(NodeId, Voters), String> {
+) -> Result<(Hello, Voters), String> {
     let terms = Terms {
         own: Opening {
             hello,
@@ -48,7 +48,7 @@ pub async fn exchange(
             write_short(&mut stream, &proven.frame(LinkId::default())).await?;
             Ok(read_voters(&read_short(&mut stream).await?)?)
         });
-        Ok((peer.hello.node, voters.await?))
+        Ok((peer.hello, voters.await?))
     };
     (exchange.await).map_err(|failure: Failure| failure.to_string())
 }

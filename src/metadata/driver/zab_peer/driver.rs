@@ -16,7 +16,9 @@ use super::reporter::Reporter;
 use super::snapshots::SnapshotThreads;
 use super::{DriverRequest, Message, Waiter, ZabPeerError};
 use crate::wakeup_relay::WakeupRelay;
-use crate::zab_link::{Address, Identity, LinkError, LinkEvent, LinkOptions, Outbound, ZabLink};
+use crate::zab_link::{
+    Address, Identity, LinkError, LinkEvent, LinkOptions, Outbound, ZabLink, voters,
+};
 use dohle_base::small_map::SmallMap;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
@@ -25,7 +27,7 @@ use dohle_host::supervisor::Supervisor;
 use dohle_host::{monotonic_clock, wall_clock};
 use dohle_member::leader_requests::Relayed;
 use dohle_member::{Failure, Member, Now, Output, Response, Targets};
-use dohle_zab::Voter;
+use dohle_zab::{Hello, Voter};
 
 /// The limit on the input that one round of the driver processes. The round's output is written and sent together, so it needs only one flush on
 /// each node.
@@ -48,7 +50,7 @@ pub(super) struct Io {
     pub supervisor: Supervisor,
     pub log: LogWriter,
     pub snapshots: SnapshotThreads,
-    pub links: Option<ZabLink>,
+    pub links: Option<Links>,
     /// The connections that the member has accepted.
     pub outbound: SmallMap<NodeId, Outbound>,
     pub tools: mpsc::Sender<std::net::TcpStream>,
@@ -58,6 +60,31 @@ pub(super) struct Io {
     /// A round's responses are sent together.
     pub responses: Vec<(Waiter, Response)>,
     pub relay: WakeupRelay<(Waiter, Response)>,
+}
+
+pub(super) struct Links {
+    connections: ZabLink,
+    options: LinkOptions,
+    events: mpsc::Sender<Message>,
+    /// This node's current introduction.
+    hello: Hello,
+}
+
+impl Links {
+    /// The exchange has its own timeouts. The member probes again after a failure.
+    fn probe(&self, Voter { host, port, .. }: Voter, supervisor: &Supervisor) {
+        let (options, hello, events) = (
+            self.options.clone(),
+            self.hello.clone(),
+            self.events.clone(),
+        );
+        tokio::spawn(supervisor.until_done("peer-probe", async move {
+            if let Ok((hello, _)) = voters::exchange(&options, hello, &Address { host, port }).await
+            {
+                let _ = events.try_send(Message::Probed(hello));
+            }
+        }));
+    }
 }
 
 /// Ticks count from this instant.
@@ -101,16 +128,23 @@ impl Driver {
         } = &self.io;
         let (image, metrics) = (Arc::clone(&publisher.image), Arc::clone(&reporter.metrics));
         let identity = link_identity(self.member.identity());
-        let links = ZabLink::start(options, identity, image, events, metrics).await?;
+        let hello = identity.hello.clone();
+        let links =
+            ZabLink::start(options.clone(), identity, image, events.clone(), metrics).await?;
         links.supervisor.report_to(&self.io.supervisor);
         (publisher.status.duplicates).get_or_init(|| Arc::clone(&links.duplicates));
-        self.io.links = Some(links);
+        self.io.links = Some(Links {
+            connections: links,
+            options,
+            events,
+            hello,
+        });
         Ok(())
     }
 
     pub(super) async fn unlink(&mut self) {
         if let Some(links) = self.io.links.take() {
-            links.close().await;
+            links.connections.close().await;
         }
     }
 
@@ -178,6 +212,7 @@ impl Driver {
                 member.on_snapshot_written(self.io.reporter.on_snapshot_written(written));
             }
             Message::SnapshotTaken(zxid, body) => member.on_snapshot_taken(zxid, body.into(), now),
+            Message::Probed(hello) => member.on_probed(&hello),
             Message::Attach(listener, attached) => {
                 self.io.publisher.attach(listener);
                 // The caller may have stopped waiting.
@@ -261,12 +296,18 @@ impl Io {
             }
             Output::Dial(targets) => {
                 if let Some(links) = &self.links {
-                    links.dial(link_addresses(targets).collect());
+                    links.connections.dial(link_addresses(targets).collect());
                 }
             }
             Output::Identify(identity) => {
+                if let Some(links) = &mut self.links {
+                    links.hello.clone_from(&identity.hello);
+                    links.connections.set_identity(link_identity(identity));
+                }
+            }
+            Output::Probe(address) => {
                 if let Some(links) = &self.links {
-                    links.set_identity(link_identity(identity));
+                    links.probe(address, &self.supervisor);
                 }
             }
             Output::Persist(persist) => self.log.persist(persist),

@@ -68,8 +68,13 @@ impl Reporter {
             }
             Event::Restored(_) => {}
             Event::VotersChanged(voters) => dohle_base::info!(%voters, "changing the voters"),
-            Event::VoterMoved(node) => {
-                dohle_base::info!(node = node.0, "recording a voter's new address");
+            Event::VoterMoved(node, at) => {
+                dohle_base::info!(
+                    node = node.0,
+                    host = at.host,
+                    port = at.port,
+                    "recording a voter's new address"
+                );
             }
             Event::Formatted(cluster_id) => {
                 dohle_base::info!("formatted the new cluster {cluster_id}")

@@ -1,6 +1,7 @@
 use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
 
 use super::*;
 use dohle_base::disk::storage::{DirEntry, File, Lock, OpenMode, RealStorage, Space};

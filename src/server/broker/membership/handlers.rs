@@ -179,9 +179,10 @@ async fn probe(node: &Node, sender: &dyn Sender, request: Probe) -> Result<(), Q
     let exchanged = timeout(TIMEOUT, voters::exchange(&options, hello, &address)).await;
     let exchanged = exchanged.unwrap_or_else(|_| Err("the connection timed out".to_owned()));
     match exchanged.map_err(QueryError::Rejected)? {
-        (responder, _) if responder.0 == request.node => Ok(()),
+        (responder, _) if responder.node.0 == request.node => Ok(()),
         (other, _) => Err(QueryError::Rejected(format!(
-            "the address belongs to node {other}"
+            "the address belongs to node {}",
+            other.node
         ))),
     }
 }

@@ -34,10 +34,18 @@ fn member(inputs: &Inputs<'_>, id: NodeId) -> Member {
     let broker = inputs.image.broker(id);
     let (directory, peer_addresses) = match voter {
         Some(voter) => {
-            let peer = peer.filter(|peer| !peer.host.is_empty());
-            let address = peer.map(|peer| PeerAddress {
-                host: peer.host.clone(),
-                port: peer.port,
+            // The log has no address for a node that has started alone.
+            let known = [
+                Some((&voter.host, voter.port)),
+                peer.map(|peer| (&peer.host, peer.port)),
+            ];
+            let known = known
+                .into_iter()
+                .flatten()
+                .find(|(host, _)| !host.is_empty());
+            let address = known.map(|(host, port)| PeerAddress {
+                host: host.clone(),
+                port,
             });
             (voter.directory.map(TopicId), Vec::from_iter(address))
         }

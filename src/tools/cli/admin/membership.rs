@@ -34,7 +34,7 @@ pub(super) enum MembershipError {
     #[error(transparent)]
     Obstacle(#[from] Obstacle),
     #[error(
-        "the broker does not support this command, which needs dohle 0.6 or later; use kafka-metadata-quorum.sh instead"
+        "this command needs the address of a broker that runs dohle 0.6 or later; with a controller's address or an earlier release, use kafka-metadata-quorum.sh instead"
     )]
     Unsupported,
     #[error(

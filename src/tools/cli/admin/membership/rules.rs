@@ -139,6 +139,10 @@ impl VoterSet {
         self.0.contains_key(&id)
     }
 
+    pub fn is_even(&self) -> bool {
+        self.0.len().is_multiple_of(2)
+    }
+
     fn down(&self) -> Vec<i32> {
         let down = self.0.iter().filter(|(_, counts)| !**counts);
         down.map(|(id, _)| *id).collect()

@@ -71,8 +71,9 @@ pub fn plan(replacement: &Replacement, cluster: &Membership) -> Result<Plan, Obs
         plan.steps.push(Step::RemoveVoter);
     }
     let had_vote = is_voter || replacement.has_seen_vote || old.is_some_and(|old| old.was_voter);
-    // A dedicated controller has no other purpose than to vote.
-    if (had_vote || new.is_dedicated_controller) && !plan.voters.contains(new.id) {
+    // A removed controller leaves no trace but an even number of voters. A mistyped id must not add one.
+    let is_vote_missing = new.is_dedicated_controller && plan.voters.is_even();
+    if (had_vote || is_vote_missing) && !plan.voters.contains(new.id) {
         plan.voters = plan.voters.with(new.id)?;
         plan.steps.push(Step::AddVoter);
     }
