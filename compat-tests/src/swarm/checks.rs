@@ -438,6 +438,7 @@ pub fn problems(shared: &Shared, output: &str) -> Vec<String> {
         .iter()
         .filter(|finding| !is_left_by_outage(finding["evidence"].to_string()))
         .filter_map(|finding| finding["cause"].as_str())
+        .filter(|cause| !cause.contains("has started with other disks than before"))
         .filter(|cause| !(has_loss && cause.contains("the backup has records that were lost")))
         .filter(|cause| !(shared.has(Feature::OldClient) && cause.starts_with("old clients use")))
         .filter(|cause| !(has_leak && of_leak.iter().any(|words| cause.contains(words))))

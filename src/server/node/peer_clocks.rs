@@ -72,7 +72,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
                     has_warned = true;
                     dohle_base::warn!(
                         ahead_ms = ?found.ahead_ms, ahead_of_nodes_ms = ?found.ahead_of_nodes_ms,
-                        "the system clock has jumped, or no other node agrees with it; deletion by age may be delayed. Check the time synchronization"
+                        "the system clock has jumped, or no other node agrees with it; deletion by age may be delayed. Check the time synchronization before you restart this node"
                     );
                 }
                 None if std::mem::take(&mut has_warned) => {

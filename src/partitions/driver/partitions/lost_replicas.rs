@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use super::Partitions;
-use dohle_base::types::{NodeId, PartitionId, TopicId};
+use dohle_base::types::{NodeId, PartitionId, TopicId, TopicPartition};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::DirectoryId;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
@@ -19,6 +19,8 @@ pub(super) struct RecreatedReplicas {
     waiting: Mutex<HashMap<TopicId, BTreeSet<PartitionId>>>,
     /// None of the current log directories was used by this node's previous process.
     has_new_disks: AtomicBool,
+    /// The first of the partitions whose only replica was in those directories.
+    left_behind: Mutex<Vec<TopicPartition>>,
 }
 
 impl RecreatedReplicas {
@@ -61,6 +63,33 @@ impl Partitions {
         let known = &self.recreated.has_new_disks;
         known.store(has_new_disks, Ordering::Relaxed);
         self.record_startup_losses(image, has_new_disks);
+        if has_new_disks {
+            self.note_left_behind(image);
+        }
+    }
+
+    /// The previous disks may only be unmounted. They may also be the empty mount point on which the previous process ran.
+    fn note_left_behind(&self, image: &MetadataImage) {
+        const MAX_NAMED: usize = 20;
+        let only = image.topics().flat_map(|topic| {
+            let own = topic
+                .partitions()
+                .filter(|(_, state)| *state.replicas == [self.me]);
+            own.map(|(index, _)| TopicPartition::new(topic.name.clone(), index.0))
+        });
+        let only = Vec::from_iter(only.take(MAX_NAMED));
+        if !only.is_empty() {
+            let partitions = Vec::from_iter(only.iter().map(ToString::to_string)).join(", ");
+            dohle_base::error!(
+                partitions,
+                "the log directories differ from those of the previous run; partitions with one replica lack the records on the previous disks"
+            );
+        }
+        *self.recreated.left_behind.lock() = only;
+    }
+
+    pub(crate) fn left_on_other_disks(&self) -> Vec<TopicPartition> {
+        self.recreated.left_behind.lock().clone()
     }
 
     /// Called when an empty log was created for a partition that may have had records here.

@@ -121,7 +121,7 @@ fn addition(inputs: &Inputs<'_>, id: NodeId) -> String {
         false => ("", ""),
     };
     format!(
-        "on the machine of node {id},{note} run `f=$(mktemp) && printf '%s\\n' {properties}{filter} > $f && \
+        "run dohle voters add {id}, or, on the machine of node {id},{note} run `f=$(mktemp) && printf '%s\\n' {properties}{filter} > $f && \
          {tool} --command-config $f add-controller`"
     )
 }
@@ -187,7 +187,15 @@ fn unlisted_voters(inputs: &Inputs<'_>) -> Option<Difference> {
     let stopped = Ids::from_iter(unlisted.difference(&inputs.running).copied());
     let mut evidence = vec![voters_evidence(inputs), FIXED_AT_BOOTSTRAP.to_owned()];
     evidence.extend((!stopped.is_empty()).then(|| format!("not running: {}", nodes(&stopped))));
-    let removals = Vec::from_iter(unlisted.iter().map(|id| removal(inputs, *id)));
+    // A running voter has probably replaced a listed one.
+    let removals = Vec::from_iter(stopped.iter().map(|id| removal(inputs, *id)));
+    let alternative = match removals.is_empty() {
+        true => "To change them, see dohle voters --help".to_owned(),
+        false => format!(
+            "Otherwise, add any new voters first, and run {}",
+            removals.join(" and ")
+        ),
+    };
     Some(Difference {
         subject: Subject::Voters,
         may_be_temporary: stopped.is_empty(),
@@ -197,9 +205,8 @@ fn unlisted_voters(inputs: &Inputs<'_>) -> Option<Difference> {
         ),
         evidence,
         next: format!(
-            "to keep the current voters, set {} on every node. Otherwise, add any new voters first, and run {}",
+            "to keep the current voters, set {} on every node. {alternative}",
             matching_option(inputs),
-            removals.join(" and ")
         ),
     })
 }

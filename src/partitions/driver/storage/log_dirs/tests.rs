@@ -506,6 +506,7 @@ fn recreated_partitions_are_reported_by_their_leader() {
         let disk = FaultStorage::new(Arc::new(MemStorage::default()));
         let node = try_start(&disk, image, &["/a"]).unwrap();
         assert_eq!(node.leader("t", 0), 1);
+        assert_eq!(node.partitions.left_on_other_disks()[0].to_string(), "t-0");
     });
     assert!(text.contains("partitions=[0]"), "{text}");
     assert_eq!(text.matches(WORDS).count(), 1, "{text}");
