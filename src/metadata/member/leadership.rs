@@ -9,13 +9,10 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use uuid::Uuid;
-
 use crate::interface::{Event, Failure, Host};
-use crate::leader_requests::{
-    AddVoter, LeaderRequest, LeaderResponse, Quorum, Relayed, RemoveVoter, Submitter,
-};
+use crate::leader_requests::{LeaderRequest, LeaderResponse, Quorum, Relayed, Submitter};
 use crate::member::Member;
+use crate::voter_changes::{Deferred, Requested};
 use dohle_base::error::ErrorCode;
 use dohle_base::small_map::SmallMap;
 use dohle_base::types::{NodeId, TopicId, Zxid};
@@ -29,7 +26,7 @@ use dohle_controller::{
     Environment, MetadataDelta, MetadataImage, Mutations, WithObservations, decide, features,
     founding_mark, producer_ids,
 };
-use dohle_zab::{Change, ReconfigError, Request, Voter, VoterChangeError, Voters};
+use dohle_zab::Request;
 
 /// The state that ends with a leadership.
 pub(crate) struct Leadership {
@@ -41,6 +38,7 @@ pub(crate) struct Leadership {
     must_skip_producer_ids: bool,
     /// The voters whose address in the log must become the one in `ensemble.voters`.
     pub moved: BTreeSet<NodeId>,
+    pub deferred: VecDeque<Deferred>,
     /// This leader's last proposal that has fenced each broker.
     fencings: SmallMap<NodeId, Zxid>,
 }
@@ -52,6 +50,7 @@ impl Leadership {
             proposed: VecDeque::new(),
             must_skip_producer_ids: !image.cluster_id().is_empty(),
             moved: BTreeSet::new(),
+            deferred: VecDeque::new(),
             fencings: SmallMap::new(),
         }
     }
@@ -92,7 +91,8 @@ impl<H: Host> Member<H> {
         };
         let (node, incarnation) = (self.options.node, self.options.incarnation);
         assert_eq!(leader == node, self.leadership.is_some());
-        let mut has_worked = self.format()? | self.mark_founding()? | self.update_address();
+        let mut has_worked = self.format()? | self.mark_founding()?;
+        has_worked |= self.update_address() | self.decide_deferred();
         let due = self
             .speculative()
             .map(|it| self.sessions.due(it, self.now.tick));
@@ -151,7 +151,7 @@ impl<H: Host> Member<H> {
         }
     }
 
-    fn is_connected(&self, submitter: Submitter) -> bool {
+    pub(crate) fn is_connected(&self, submitter: Submitter) -> bool {
         let current = match submitter.node == self.options.node {
             true => Some(self.options.incarnation),
             false => self.connections.incarnation_of(submitter.node),
@@ -188,13 +188,9 @@ impl<H: Host> Member<H> {
                 let quorum = Quorum::of(&self.peer.status(), &self.options.voters, self.now.tick);
                 Some(LeaderResponse::Quorum(quorum, Some(self.now.wall.0)))
             }
-            LeaderRequest::AddVoter(added) => {
-                Some(LeaderResponse::VotersChanged(self.add_voter(added)))
-            }
-            LeaderRequest::RemoveVoter(RemoveVoter { node, directory }) => {
-                let checked = check_removed(self.peer.voters(), *node, *directory);
-                let changed = checked.and_then(|()| self.change_voters(Change::Remove(*node)));
-                Some(LeaderResponse::VotersChanged(changed))
+            LeaderRequest::AddVoter(added) => self.defer(submitter, Requested::Add(added.clone())),
+            LeaderRequest::RemoveVoter(removed) => {
+                self.defer(submitter, Requested::Remove(removed.clone()))
             }
             LeaderRequest::Handover(broker, request) => {
                 let is_reachable =
@@ -221,62 +217,13 @@ impl<H: Host> Member<H> {
     }
 
     /// The response takes effect once its receiver has applied `after`.
-    fn respond(&mut self, to: NodeId, seq: u64, after: Zxid, response: LeaderResponse) {
+    pub(crate) fn respond(&mut self, to: NodeId, seq: u64, after: Zxid, response: LeaderResponse) {
         if to == self.options.node {
             self.on_answer(seq, after, response);
         } else {
             let payload = minicbor::to_vec(&response).unwrap_or_default();
             self.peer.answer(to, seq, after, payload.into());
         }
-    }
-
-    fn add_voter(&mut self, added: &AddVoter) -> Result<(), ApiError> {
-        let voter = Voter::at(&added.host, added.port).with_directory(added.directory);
-        self.change_voters(Change::Add(added.node, voter))
-    }
-
-    fn change_voters(&mut self, change: Change) -> Result<(), ApiError> {
-        self.peer.change_voters(change).map_err(|error| {
-            let VoterChangeError::Invalid(invalid) = error else {
-                return ApiError::new(ErrorCode::InvalidRequest, error.to_string());
-            };
-            let code = match invalid {
-                ReconfigError::NotLeading => ErrorCode::NotController,
-                ReconfigError::AlreadyAVoter(_) => ErrorCode::DuplicateVoter,
-                ReconfigError::NotAVoter(_) => ErrorCode::VoterNotFound,
-                // Kafka returns this error for a change that may succeed on retry.
-                ReconfigError::Pending | ReconfigError::NotUpToDate(_) => {
-                    ErrorCode::RequestTimedOut
-                }
-                _ => ErrorCode::InvalidRequest,
-            };
-            ApiError::new(code, error.to_string())
-        })?;
-        self.report(Event::VotersChanged(self.peer.voters().clone()));
-        Ok(())
-    }
-
-    /// Returns whether a voter's new address was proposed. While another change is pending, a later round retries.
-    fn update_address(&mut self) -> bool {
-        let Some(node) = (self.leadership.as_mut()).and_then(|it| it.moved.pop_first()) else {
-            return false;
-        };
-        let (Some(mut voter), Some(logged)) =
-            (self.new_address_of(node), self.peer.voters().get(node))
-        else {
-            return true;
-        };
-        voter.directory = logged.directory;
-        let is_proposed = self
-            .peer
-            .change_voters(Change::Update(node, voter.clone()))
-            .is_ok();
-        match &mut self.leadership {
-            _ if is_proposed => self.report(Event::VoterMoved(node, voter)),
-            Some(leadership) => drop(leadership.moved.insert(node)),
-            None => {}
-        }
-        is_proposed || !self.peer.is_leading()
     }
 
     /// Returns the response if there was nothing to propose.
@@ -406,21 +353,4 @@ fn reject_quorum_sets(command: &Command, obstacle: ReleaseObstacle) -> Option<Re
         let reason = format!("{obstacle}; upgrade it");
         Reply::AlterPartition(Err(ApiError::new(ErrorCode::UnsupportedVersion, reason)))
     })
-}
-
-/// A voter is identified by both node id and directory id, unless no disk holds its vote. The message is the same as in Kafka's controller.
-fn check_removed(voters: &Voters, node: NodeId, directory: Uuid) -> Result<(), ApiError> {
-    let recorded = voters.get(node).map(|voter| voter.directory);
-    match recorded {
-        Some(recorded) if recorded.is_none_or(|known| known == directory || known.is_nil()) => {
-            Ok(())
-        }
-        _ => {
-            let reason = format!(
-                "Cannot remove voter {node} with directory id {} because it is not in the set of voters.",
-                TopicId(directory)
-            );
-            Err(ApiError::new(ErrorCode::VoterNotFound, reason))
-        }
-    }
 }

@@ -27,6 +27,7 @@ mod recovery;
 mod requests;
 mod snapshots;
 mod syncs;
+mod voter_changes;
 mod waiting;
 
 pub use addresses::Targets;

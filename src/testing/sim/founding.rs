@@ -106,14 +106,12 @@ impl World {
     }
 
     /// Whether a history exists, but too few voters still have their disks to form a quorum. The list of voters is that of the most up-to-date voter.
+    /// A disk can also be lost while its last response is in flight, just before a change of the voters makes it essential.
     pub(crate) fn is_quorum_lost(&self) -> bool {
         let peers = self.servers.values().filter_map(|s| s.running.as_ref());
         let peers: Vec<&Peer> = peers.map(|running| running.peer()).collect();
         let has_all_disks = self.servers.values().all(|server| server.shelf.is_empty());
-        if self.plan.beginning == InitialCluster::Given
-            || has_all_disks
-            || peers.iter().all(|peer| peer.is_new())
-        {
+        if has_all_disks || peers.iter().all(|peer| peer.is_new()) {
             return false;
         }
         let voting = peers.into_iter().filter(|peer| peer.is_voter());

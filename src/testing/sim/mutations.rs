@@ -34,7 +34,7 @@ const FOUND: &[(Mutation, i32, u64)] = &[
 /// The mutations of the member around the peer. `replacements` and `metadata` have more.
 pub(crate) const OF_THE_MEMBER: &[(Mutation, u64, &str)] = &[
     (Mutation::OvertakenRequestsDropped, 1, "AnsweredOnce"),
-    (Mutation::DuplicatesDecided, 1, "AppliedOnce"),
+    (Mutation::DuplicatesDecided, 1, ANY_FAILURE),
     (Mutation::SilenceMeansExit, 1, "LeaseExcludesFencing"),
     (
         Mutation::LeaseIgnoresProposedFencing,

@@ -71,7 +71,7 @@ impl Reporter {
             Event::VoterMoved(node, at) => {
                 dohle_base::info!(
                     node = node.0,
-                    host = at.host,
+                    host = %at.host,
                     port = at.port,
                     "recording a voter's new address"
                 );

@@ -596,17 +596,26 @@ fn a_voter_that_has_followed_without_a_proposal_bootstraps_no_second_cluster() {
     for node in 1..=3 {
         one_of_three(&mut ensemble, node, node as u128);
     }
-    while !ensemble.peer(2).is_current() {
+    let has_joined = |ensemble: &mut Ensemble| {
+        [1, 2]
+            .into_iter()
+            .find(|id| ensemble.peer(*id).is_current())
+    };
+    while has_joined(&mut ensemble).is_none() {
         assert!(ensemble.deliver_one());
     }
-    assert!(ensemble.peer(2).is_new() && ensemble.leader() == 3);
-    ensemble.cut(2, 3);
+    let early = has_joined(&mut ensemble).unwrap();
+    let wiped = 3 - early;
+    assert!(ensemble.peer(early).is_new());
+    ensemble.cut(1, 2);
+    ensemble.cut(early, 3);
     ensemble.settle();
     ensemble.propose(3, "a");
     ensemble.run();
     ensemble.crash(3);
-    empty(&mut ensemble, 1);
-    one_of_three(&mut ensemble, 1, 11);
+    empty(&mut ensemble, wiped);
+    ensemble.mend(1, 2);
+    one_of_three(&mut ensemble, wiped, 11);
     ensemble.advance(5_000);
     assert_eq!(ensemble.leaders(), [0; 0]);
 }

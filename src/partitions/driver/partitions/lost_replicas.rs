@@ -81,7 +81,7 @@ impl Partitions {
         if !only.is_empty() {
             let partitions = Vec::from_iter(only.iter().map(ToString::to_string)).join(", ");
             dohle_base::error!(
-                partitions,
+                %partitions,
                 "the log directories differ from those of the previous run; partitions with one replica lack the records on the previous disks"
             );
         }

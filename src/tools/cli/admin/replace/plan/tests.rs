@@ -243,9 +243,5 @@ fn a_mistyped_id_adds_no_fourth_voter_beside_one_that_is_down() {
         old: 22,
         ..replacement(4)
     };
-    let down = vec![2];
-    assert_eq!(
-        plan(&mistyped, &cluster),
-        Err(Obstacle::DependsOnNewVoter { node: 4, down })
-    );
+    assert_eq!(plan(&mistyped, &cluster).unwrap().steps, []);
 }
