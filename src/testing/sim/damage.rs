@@ -25,11 +25,11 @@ use dohle_zab_log::repair::{Source, repair};
 
 /// Mutations and the seeds that detect them, in the same format as in `mutations`.
 pub(crate) const FOUND: &[(Mutation, i32, u64)] = &[
-    (Mutation::ExtentUnchecked, 3, 40),
-    (Mutation::TornTailTrusted, 3, 151),
-    (Mutation::DamagedHistoryVotes, 3, 34),
+    (Mutation::ExtentUnchecked, 3, 42),
+    (Mutation::TornTailTrusted, 3, 157),
+    (Mutation::DamagedHistoryVotes, 3, 35),
     (Mutation::DamageRefused, 3, 18),
-    (Mutation::ChecksumsIgnored, 3, 39),
+    (Mutation::ChecksumsIgnored, 3, 50),
 ];
 
 const BLOCK_BYTES: usize = 512;

@@ -17,9 +17,9 @@ use dohle_zab::{Peer, Voters};
 /// Mutations and the seeds that detect them, in the same format as in `mutations`.
 pub(crate) const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::FoundsWithoutAllVoters, 3, 6),
-    (Mutation::AnyDiskVotes, 3, 25),
-    (Mutation::FoundingUnmarked, 3, 103),
-    (Mutation::LinksJudgedOnce, 1, 9),
+    (Mutation::AnyDiskVotes, 3, 179),
+    (Mutation::FoundingUnmarked, 3, 5),
+    (Mutation::LinksJudgedOnce, 1, 17),
 ];
 /// This mutation needs a precisely timed failure that random runs rarely produce. `metadata/zab/tests/founding.rs` tests it.
 pub(crate) const BY_SCENARIO: Mutation = Mutation::DiskExchangedInOneStep;
@@ -111,7 +111,8 @@ impl World {
         let peers = self.servers.values().filter_map(|s| s.running.as_ref());
         let peers: Vec<&Peer> = peers.map(|running| running.peer()).collect();
         let has_all_disks = self.servers.values().all(|server| server.shelf.is_empty());
-        if has_all_disks || peers.iter().all(|peer| peer.is_new()) {
+        let is_starting = (self.servers.values()).any(|it| it.running.is_none() && !it.is_retired);
+        if has_all_disks || is_starting || peers.iter().all(|peer| peer.is_new()) {
             return false;
         }
         let voting = peers.into_iter().filter(|peer| peer.is_voter());

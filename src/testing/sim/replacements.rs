@@ -123,8 +123,8 @@ fn every_node_with_usable_options_joins() {
 #[test]
 fn every_mutation_is_found() {
     SIMULATION.detect(&[
-        (Mutation::NoReferrals, 1, "Progress"),
-        (Mutation::OptionsNotDialed, 1, "Progress"),
-        (Mutation::JoinsOnlyWithQuorum, 1, "Progress"),
+        (Mutation::NoReferrals, 3, "Progress"),
+        (Mutation::OptionsNotDialed, 10, "Progress"),
+        (Mutation::JoinsOnlyWithQuorum, 23, "Progress"),
     ]);
 }

@@ -229,7 +229,7 @@ fn every_mutation_is_found() {
         ),
         (
             Mutation::Member(MemberMutation::ProducerIdsSkippedEqually),
-            2,
+            3,
             "issued twice",
         ),
         (Mutation::KeepLeaderEpochs, 1, "clients ignore"),

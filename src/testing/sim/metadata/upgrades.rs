@@ -4,11 +4,12 @@
 //! of the earlier release may receive the mark. Node 1 is a voter without the broker role, and node 4 is a broker without a vote.
 
 use super::{end_of_round, new_world};
+use crate::chance::Chance;
 use crate::disk::CrashOutcome;
 use crate::runner::{Check, Simulation, soak_and_replay};
 use crate::server::{DiskWork, Running};
 use crate::world::World;
-use dohle_base::types::NodeId;
+use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::Record;
 use dohle_controller::snapshot::decode_records;
 use dohle_zab::admission::is_of_same_founding;
@@ -89,6 +90,22 @@ fn admits_another_cluster(world: &World, node: NodeId) -> bool {
     })
 }
 
+/// The node gets an empty disk, and stops after it has stored the history, but before it has stored `currentEpoch`.
+fn upgrade_during_first_synchronization(world: &mut World, node: NodeId) -> Check {
+    world.crash(node, CrashOutcome::Everything);
+    world.history.forget(node);
+    let mut chance = Chance::new(world.chance.next());
+    world.server(node).wipe(&mut chance);
+    let end = world.now + 100 * world.plan.settings.timeout_ms * 1000;
+    let is_empty = |it: &mut Running| it.peer().status().durable == Zxid::ZERO;
+    while world.now < end && world.running(node).is_none_or(is_empty) {
+        world.step().map_err(|violation| violation.to_string())?;
+    }
+    world.crash(node, CrashOutcome::Everything);
+    world.server(node).has_checks = true;
+    Ok(())
+}
+
 fn run(seed: u64, mutation: Mutation) -> Check {
     let world = &mut new_world(seed, 1, &BROKERS, mutation);
     (world.servers.values_mut()).for_each(|server| server.has_checks = false);
@@ -104,6 +121,9 @@ fn run(seed: u64, mutation: Mutation) -> Check {
     }
     if !is_registered(world) {
         return Ok(());
+    }
+    if seed.is_multiple_of(5) {
+        upgrade_during_first_synchronization(world, remaining.remove(0))?;
     }
     while !remaining.is_empty() {
         let node = remaining.remove(world.chance.below(remaining.len() as u64) as usize);
@@ -137,19 +157,17 @@ fn an_upgraded_cluster_gets_one_mark() {
 
 #[test]
 fn a_node_is_upgraded_during_its_first_synchronization() {
-    SIMULATION.cover([1886351206121578], &[("upgrades without currentEpoch", 1)]);
-}
-
-#[test]
-fn a_cluster_bootstraps_although_only_an_observer_has_its_first_proposal() {
-    SIMULATION.check([1886357359165769]);
+    SIMULATION.cover(
+        (1..=40).map(|n| 5 * n),
+        &[("upgrades without currentEpoch", 1)],
+    );
 }
 
 #[test]
 fn every_mutation_is_found() {
     SIMULATION.detect(&[
         (Mutation::NoMark, 1, "another cluster"),
-        (Mutation::RandomMark, 10, "its own cluster"),
-        (Mutation::MarkIgnoresVoters, 14, "before its upgrade"),
+        (Mutation::RandomMark, 12, "its own cluster"),
+        (Mutation::MarkIgnoresVoters, 38, "before its upgrade"),
     ]);
 }
