@@ -21,8 +21,6 @@ pub(crate) const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::FoundingUnmarked, 3, 5),
     (Mutation::LinksJudgedOnce, 1, 17),
 ];
-/// This mutation needs a precisely timed failure that random runs rarely produce. `metadata/zab/tests/founding.rs` tests it.
-pub(crate) const BY_SCENARIO: Mutation = Mutation::DiskExchangedInOneStep;
 
 impl World {
     /// Starts some nodes much later than others.

@@ -23,12 +23,17 @@ const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::ReconfigAtCommit, 3, 2118),
     (Mutation::ReconfigWhilePending, 3, 1727),
     (Mutation::ReconfigWithoutQuorum, 3, 182),
-    (Mutation::EpochPromisedTwice, 3, 110_538),
     (Mutation::BetterHistoryIgnored, 3, 58_379),
     (Mutation::AckEpochEarly, 3, 10_881_233),
     (Mutation::StaleAckSent, 3, 3102),
     (Mutation::SyncUnconfirmed, 3, 13),
     (Mutation::DeliverBeforeDurable, 3, 16),
+];
+
+/// These need precisely timed failures that random runs rarely produce. `metadata/zab/tests/bugs.rs` has a scenario for each.
+const BY_SCENARIO: [Mutation; 2] = [
+    Mutation::EpochPromisedTwice,
+    Mutation::DiskExchangedInOneStep,
 ];
 
 /// The mutations of the member around the peer. `replacements` and `metadata` have more.
@@ -43,7 +48,7 @@ pub(crate) const OF_THE_MEMBER: &[(Mutation, u64, &str)] = &[
     ),
 ];
 
-/// The number of seeds to try before a mutation counts as undetected.
+/// The number of seeds to try before a mutation counts as undetected. Rare mutations need fewer if only plans with slow disks and many ambushes run.
 const SEEDS: u64 = 10_000;
 
 /// An entry has the number of voters, and the first seed to try.
@@ -67,10 +72,7 @@ fn every_mutation_is_found() {
     for mutation in Mutation::ALL {
         let mut listed = FOUND.iter().chain(founding::FOUND);
         let is_listed = listed.any(|(listed, ..)| *listed == mutation);
-        assert!(
-            is_listed || mutation == founding::BY_SCENARIO,
-            "{mutation:?}"
-        );
+        assert!(is_listed || BY_SCENARIO.contains(&mutation), "{mutation:?}");
     }
     find_all(FOUND, Run::new);
 }
