@@ -421,7 +421,7 @@ pub fn findings(output: &str) -> Vec<Value> {
 
 /// The causes of the findings. After an unclean election, they omit the reminder that the backup has the lost records, which stays for a day.
 /// They also omit the limits that leaked ids have reached, and what an outage leaves on a broker: strays of deleted topics or with uncommitted
-/// records, and the notice that it has copied a compacted log again. The model, not the diagnosis, shows whether a committed record is lost.
+/// records, and the notice that it has copied the workload's compacted log again. The model, not the diagnosis, shows whether a committed record is lost.
 pub fn problems(shared: &Shared, output: &str) -> Vec<String> {
     let has_loss = shared.cluster.plan.includes(Action::UncleanElection);
     let has_leak = shared.has(Feature::LeakedIds) && shared.has(Feature::MemoryLimit);
@@ -433,6 +433,8 @@ pub fn problems(shared: &Shared, output: &str) -> Vec<String> {
     let is_left_by_outage = |evidence: String| {
         evidence.contains("metadata lacks their topics")
             || evidence.contains("were never committed")
+            // An ordinary outage exceeds half of `TOMBSTONE_RETENTION`. It never justifies a new copy of an internal topic.
+            || (evidence.contains("to copy them again") && !evidence.contains('_'))
     };
     findings(output)
         .iter()
