@@ -75,7 +75,7 @@ impl Leadership {
     }
 }
 
-/// Who has requested a command, and which changes it may make.
+/// The submitter of a command, and the limits on its changes.
 #[derive(Default, Clone, Copy)]
 struct Terms<'a> {
     submitter: Option<Submitter>,
