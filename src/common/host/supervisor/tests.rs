@@ -36,7 +36,7 @@ async fn a_panic_is_a_failure_even_during_shutdown() {
 fn a_task_that_outlives_its_runtime_is_no_failure() {
     let supervisor = Supervisor::default();
     let mut builder = tokio::runtime::Builder::new_multi_thread();
-    let runtime = builder.enable_time().build().unwrap();
+    let runtime = builder.worker_threads(1).enable_time().build().unwrap();
     let (blocked, is_blocked) = std::sync::mpsc::channel();
     let (resume, resumed) = std::sync::mpsc::channel();
     let task = runtime.spawn(supervisor.until_shutdown("a", async move {
@@ -44,19 +44,19 @@ fn a_task_that_outlives_its_runtime_is_no_failure() {
             blocked.send(()).unwrap();
             resumed.recv().unwrap()
         });
-        // The timers stop a moment after the shutdown begins.
-        loop {
-            futures_util::FutureExt::now_or_never(tokio::time::sleep(Duration::from_secs(1)));
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        tokio::time::sleep(Duration::from_secs(3_600)).await;
     }));
     is_blocked.recv().unwrap();
+    // Another thread must take over the worker. Otherwise the task would take it back, and keep the timers alive.
+    runtime.block_on(runtime.spawn(async {})).unwrap();
+    let handle = runtime.handle().clone();
     supervisor.begin_cancellation();
     runtime.shutdown_background();
+    // This panics when the timers stop, which is a moment after the shutdown begins.
+    let sleep = || handle.block_on(async { tokio::time::sleep(Duration::from_secs(60)).await });
+    assert!(catch_unwind(AssertUnwindSafe(sleep)).is_err());
     resume.send(()).unwrap();
-    while !task.is_finished() {
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    assert!(handle.block_on(task).unwrap_err().is_panic());
     assert_eq!(cause(&supervisor), None);
 }
 
