@@ -82,13 +82,26 @@ fn turn_on_tls_and_change_the_ca(operator: &mut Operator<'_>, dir: &Path) -> Res
     operator.roll(&[("tls.mode", "")])?;
 
     // The procedure needs no restart. Here, node 1 restarts to open new connections, for which nodes 2 and 3 must have reloaded the files.
-    for (file, text) in [(&ca, old_ca + &new_ca), (&store, new_store), (&ca, new_ca)] {
+    for (file, text, remedy) in [
+        (
+            &ca,
+            old_ca + &new_ca,
+            Some("from the new CA on nodes 1, 2 and 3"),
+        ),
+        (
+            &store,
+            new_store,
+            Some("remove the old CA from ensemble.tls.ca.file on nodes 1, 2 and 3"),
+        ),
+        (&ca, new_ca, None),
+    ] {
         let next = dir.join("next");
         fs::write(&next, text)?;
         fs::rename(&next, file)?;
         operator.restart(1)?;
+        operator.wait_for_finding(remedy)?;
     }
-    operator.wait_for_finding(None)
+    Ok(())
 }
 
 struct Operator<'a> {

@@ -425,6 +425,16 @@ pub fn findings(output: &str) -> Vec<Value> {
 pub fn problems(shared: &Shared, output: &str) -> Vec<String> {
     let has_loss = shared.cluster.plan.includes(Action::UncleanElection);
     let has_leak = shared.has(Feature::LeakedIds) && shared.has(Feature::MemoryLimit);
+    let has_new_disks = [
+        Action::ReplaceDisk,
+        Action::FailedDisk,
+        Action::ReturnEmpty,
+        Action::RestoreSnapshot,
+        Action::RestoreSavedBackup,
+        Action::Adopt,
+    ]
+    .into_iter()
+    .any(|action| shared.cluster.plan.includes(action));
     let of_leak = [
         "of the limit for",
         "new groups and transactional ids",
@@ -440,7 +450,7 @@ pub fn problems(shared: &Shared, output: &str) -> Vec<String> {
         .iter()
         .filter(|finding| !is_left_by_outage(finding["evidence"].to_string()))
         .filter_map(|finding| finding["cause"].as_str())
-        .filter(|cause| !cause.contains("has started with other disks than before"))
+        .filter(|cause| !(has_new_disks && cause.contains("has started with other disks")))
         .filter(|cause| !(has_loss && cause.contains("the backup has records that were lost")))
         .filter(|cause| !(shared.has(Feature::OldClient) && cause.starts_with("old clients use")))
         .filter(|cause| !(has_leak && of_leak.iter().any(|words| cause.contains(words))))

@@ -64,6 +64,10 @@ impl<H: Host> Member<H> {
         else {
             return false;
         };
+        // The submitter would not learn the outcome. If it still waits, it sends the request again.
+        if !self.is_connected(submitter) {
+            return true;
+        }
         let changed = match change {
             Requested::Add(added) => self.add_voter(&added),
             Requested::Remove(RemoveVoter { node, directory }) => {
@@ -71,15 +75,9 @@ impl<H: Host> Member<H> {
                     .and_then(|()| self.change_voters(Change::Remove(node)))
             }
         };
-        if self.is_connected(submitter) {
-            let response = LeaderResponse::VotersChanged(changed);
-            self.respond(
-                submitter.node,
-                submitter.seq,
-                self.peer.last_zxid(),
-                response,
-            );
-        }
+        let Submitter { node, seq, .. } = submitter;
+        let response = LeaderResponse::VotersChanged(changed);
+        self.respond(node, seq, self.peer.last_zxid(), response);
         true
     }
 

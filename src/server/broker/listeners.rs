@@ -288,6 +288,10 @@ impl ClientListeners {
         self.certificates.of_ensemble.get_or_init(|| tls.clone());
     }
 
+    pub(crate) fn ensemble_tls(&self) -> Option<dohle_metadata_driver::zab_link::tls::Tls> {
+        self.certificates.of_ensemble.get().cloned()
+    }
+
     /// The current security settings of each listener.
     pub(crate) fn secured(&self) -> &Arc<ArcSwap<Secured>> {
         &self.certificates.listeners

@@ -3,6 +3,7 @@
 //! Each node publishes the relevant options in the metadata. Every node can therefore compare all of them, including those of dedicated
 //! controllers, which `dohle explain` cannot query. This module is the driver, and its submodules are pure.
 
+mod authorities;
 mod comparison;
 mod credentials;
 mod first_users;
@@ -22,6 +23,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::listeners::ClientListeners;
+use authorities::Authorities;
 use comparison::{Inputs, compare};
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::NodeId;
@@ -42,11 +45,22 @@ use warnings::Warnings;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct OptionDrift {
+    /// They hold the TLS files of the peer connections.
+    listeners: Arc<ClientListeners>,
     /// The nodes that have been voters since this node joined. `has_seen_vote` would not do: until a new node has joined, it takes all listed
     /// nodes for voters.
     seen_voters: Arc<Mutex<BTreeSet<NodeId>>>,
+}
+
+impl OptionDrift {
+    pub(crate) fn new(listeners: Arc<ClientListeners>) -> Self {
+        Self {
+            listeners,
+            seen_voters: Arc::default(),
+        }
+    }
 }
 
 impl Service for OptionDrift {
@@ -75,7 +89,9 @@ impl Service for OptionDrift {
 async fn monitor(service: &OptionDrift, node: &Node) {
     let (config, image) = (node.config(), node.metadata());
     let mut own = NodeOptions::of(&config, node.metadata.incarnation());
-    let previous = stored(&image, node.id).unwrap_or_default().first_users;
+    let previous = stored(&image, node.id).unwrap_or_default();
+    own.authorities = previous.authorities;
+    let (ca_file, previous) = (config.ensemble_tls_ca_file.clone(), previous.first_users);
     // The comparison hashes passwords.
     let compared =
         spawn_blocking(move || first_users::states(&config, image.security(), &previous));
@@ -91,6 +107,10 @@ async fn monitor(service: &OptionDrift, node: &Node) {
         if node.metadata.leader().is_some() {
             let status = node.metadata.last_status();
             own.is_voter = status.map(|status| status.voters.contains(node.id));
+            let tls = service.listeners.ensemble_tls().zip(ca_file.as_deref());
+            let earlier = own.authorities.take();
+            own.authorities =
+                tls.map(|(tls, file)| Authorities::after(earlier, file, &tls.authorities()));
             publish(node, &own).await;
         }
         if let Some(found) = differences(service, node).await {

@@ -89,7 +89,7 @@ pub(crate) fn list(
         Arc::new(Vetting::default()),
         Arc::new(Balancer),
         Arc::new(DeclarationGuard),
-        Arc::new(OptionDrift::default()),
+        Arc::new(OptionDrift::new(Arc::clone(&listeners))),
         Arc::new(MembershipQueries),
         Arc::new(Task("cluster-events", cluster_events::run)),
         Arc::new(Task("group-lag", |node, stop| async move {

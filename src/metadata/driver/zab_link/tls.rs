@@ -18,6 +18,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::connection::{Stream, stream};
 use super::credentials::Stage;
 use super::trust::Trust;
+pub use super::trust::TrustedCa;
 use dohle_host::task::spawn_blocking;
 use dohle_security::{certificate, names};
 use dohle_tls::reload::{Reloaded, StoreInputs, Stores};
@@ -67,6 +68,7 @@ struct Sides {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
     own: CertificateDer<'static>,
+    authorities: Arc<[TrustedCa]>,
     /// Why peers would reject this node.
     rejection_reason: Option<String>,
 }
@@ -120,6 +122,11 @@ impl Tls {
     /// The certificate that this node presents.
     pub fn own(&self) -> CertificateDer<'static> {
         self.0.sides.lock().own.clone()
+    }
+
+    /// The CAs that this node has loaded.
+    pub fn authorities(&self) -> Arc<[TrustedCa]> {
+        Arc::clone(&self.0.sides.lock().authorities)
     }
 
     async fn sides(&self) -> Sides {
@@ -265,6 +272,7 @@ impl Sides {
             acceptor: TlsAcceptor::from(Arc::new(server)),
             connector: TlsConnector::from(Arc::new(client)),
             own: first.clone(),
+            authorities: trust.authorities(&identity.cert).into(),
             rejection_reason,
         })
     }

@@ -1,6 +1,7 @@
 //! Certificate validation for peer connections. It follows the same rules as for a listener with the same CAs
 //! (`common/security/certification_path.rs`), but always rejects weak certificates.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -10,14 +11,39 @@ use dohle_security::certification_path::{CertificateRejection, Trusted};
 use dohle_security::{certificate, names};
 
 #[derive(Debug)]
-pub(super) struct Trust(Trusted);
+pub(super) struct Trust(Trusted, Vec<CertificateDer<'static>>);
+
+/// A CA in `ensemble.tls.ca.file`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TrustedCa {
+    /// The subject and a checksum of the public key. A renewed CA certificate keeps its name.
+    pub name: String,
+    /// Whether this CA alone verifies the node's own certificate.
+    pub verifies_own: bool,
+}
 
 impl Trust {
     /// Returns `None` if any certificate cannot be parsed.
     pub(super) fn new(authorities: &[CertificateDer<'static>]) -> Option<Self> {
         let mut all = authorities.iter();
         let are_read = all.all(|certificate| certificate::parse(certificate).is_some());
-        are_read.then(|| Self(Trusted::new(authorities, false)))
+        are_read.then(|| Self(Trusted::new(authorities, false), authorities.to_vec()))
+    }
+
+    pub(super) fn authorities(&self, own: &[CertificateDer<'_>]) -> Vec<TrustedCa> {
+        let now = seconds(UnixTime::now());
+        let describe = |ca: &CertificateDer<'static>| {
+            let parsed = certificate::parse(ca)?;
+            let digest = digest(&SHA256, parsed.public_key().raw);
+            let key = u32::from_be_bytes(*digest.as_ref().first_chunk()?);
+            let (own, above) = own.split_first()?;
+            let alone = Trusted::new(std::slice::from_ref(ca), false);
+            Some(TrustedCa {
+                name: format!("{} (key {key:08x})", parsed.subject()),
+                verifies_own: alone.check(own, above, now).is_ok(),
+            })
+        };
+        self.1.iter().filter_map(describe).collect()
     }
 
     /// Why peers would reject this chain, either when this node dials them or when they dial it at `host`.

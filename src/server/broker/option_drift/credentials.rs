@@ -1,7 +1,7 @@
 //! Reports a change of the peer secret or of peer TLS that has not reached its last step on all nodes.
 //!
 //! Nodes publish nothing that is derived from a secret, because it would let a reader test guesses. The first two steps of a change of the secret
-//! therefore look the same. A second CA is not reported, because it may be permanent.
+//! therefore look the same.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
+use super::authorities::Authorities;
 use super::first_users::FirstUser;
 use super::{credentials, values};
 use crate::registration::is_broker;
@@ -49,6 +50,8 @@ pub(crate) struct NodeOptions {
     /// Whether the node was a voter when it last ran. A node that is down keeps this value after its removal from the voters.
     #[n(11)]
     pub is_voter: Option<bool>,
+    #[n(12)]
+    pub(super) authorities: Option<Authorities>,
 }
 
 impl ServiceRecord for NodeOptions {
@@ -71,7 +74,7 @@ pub(super) fn address(host: &str, port: u16) -> String {
 }
 
 impl NodeOptions {
-    /// Leaves `first_users`, `directory` and `is_voter` empty.
+    /// Leaves `first_users`, `directory`, `is_voter` and `authorities` empty.
     pub fn of(config: &BrokerConfig, incarnation: Uuid) -> Self {
         let voters = config.ensemble_voters.iter();
         let voters = voters.map(|voter| (NodeId(voter.node), address(&voter.host, voter.port)));
@@ -91,6 +94,7 @@ impl NodeOptions {
             peer_listener: config.ensemble_listener.as_ref().map(ToString::to_string),
             directory: None,
             is_voter: None,
+            authorities: None,
         }
     }
 
