@@ -9,6 +9,7 @@ pub mod error;
 pub mod fairness;
 pub mod fallback;
 pub mod internal_topics;
+pub mod kept_log;
 pub mod legacy;
 pub mod logging;
 pub mod memory;

@@ -15,10 +15,11 @@ use dohle_base::error::ErrorCode;
 use dohle_base::fairness::Client;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{
-    LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicPartition,
+    LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicId, TopicPartition,
 };
 use dohle_controller::delta::{MetadataDelta, TopicDelta};
 use dohle_controller::image::MetadataImage;
+use dohle_controller::kept_topics::KeptTopic;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::topic_image::TopicImage;
 use dohle_controller::topics::CONSUMER_OFFSETS;
@@ -257,7 +258,10 @@ impl GroupCoordinators {
             }
         }
 
-        if concerns_groups(delta) {
+        let changed = delta.service_records::<KeptTopic>();
+        let ended = changed.filter(|id| !KeptTopic::exists(image, *id));
+        let ended = Vec::from_iter(ended.map(|id| (dohle_group::kept_name(id), id)));
+        if concerns_groups(delta) || !ended.is_empty() {
             self.shards
                 .broadcast_metadata(&Command::Metadata(Arc::clone(image)));
         }
@@ -265,6 +269,10 @@ impl GroupCoordinators {
         // topic.
         if !deleted.is_empty() {
             self.shards.broadcast_in_steps(deletions(&deleted));
+        }
+        if !ended.is_empty() {
+            self.shards
+                .broadcast_in_steps(vec![Command::DeleteTopics(ended)]);
         }
     }
 
@@ -466,6 +474,22 @@ impl GroupCoordinators {
     /// The partitions of `__consumer_offsets` that are loaded here.
     pub fn loaded_partitions(&self) -> Vec<PartitionId> {
         self.shards.active_partitions()
+    }
+
+    /// Visits the group, partition and value of each offset that is kept here for a deleted topic.
+    pub fn for_each_kept(
+        &self,
+        name: &str,
+        id: TopicId,
+        mut each: impl FnMut(&str, PartitionId, OffsetCommitValue),
+    ) {
+        for shard in self.shards.active() {
+            shard.look(|hard, _| {
+                for (group, index, known) in hard.kept_offsets(name, id) {
+                    each(group, PartitionId(index), known.value);
+                }
+            });
+        }
     }
 
     /// The group and partition of each offset coordinated here that passes `filter`. `filter` runs under a shard's lock.

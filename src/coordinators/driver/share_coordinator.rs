@@ -14,6 +14,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 use dohle_controller::delta::{MetadataDelta, TopicDelta};
 use dohle_controller::image::MetadataImage;
+use dohle_controller::kept_topics::KeptTopic;
 use dohle_controller::topics::SHARE_GROUP_STATE;
 use dohle_group::command::append_error_for_clients;
 use dohle_group::coordinator::{Growth, ReplyToken};
@@ -162,6 +163,9 @@ impl ShareCoordinators {
                 }
             }
         }
+        // The state of a kept topic goes with its record.
+        deleted.extend(delta.service_records::<KeptTopic>());
+        deleted.retain(|id| !KeptTopic::exists(image, *id));
         if !deleted.is_empty() {
             self.shards.broadcast(&Command::DeleteTopics(deleted));
         }
@@ -184,6 +188,20 @@ impl ShareCoordinators {
     pub async fn request(&self, request: Request) -> Reply {
         let index = self.partition_of(&request.key.to_text());
         self.shards.request_of(index, request).await
+    }
+
+    /// The start offsets that are stored here for a topic, and the loaded partitions of `__share_group_state`.
+    pub fn start_offsets(&self, topic: TopicId) -> (Vec<(ShareKey, Offset)>, Vec<PartitionId>) {
+        let (mut found, loaded) = (Vec::new(), self.shards.active_partitions());
+        for shard in self.shards.active() {
+            shard.look(|hard, _| {
+                let own = hard
+                    .iter()
+                    .filter(|(key, state)| key.topic == topic && state.start_offset >= 0);
+                found.extend(own.map(|(key, state)| (key.clone(), Offset(state.start_offset))));
+            });
+        }
+        (found, loaded)
     }
 
     /// Visits each locally stored share partition that has a start offset, with the number of completed offsets.

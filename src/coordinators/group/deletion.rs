@@ -135,8 +135,9 @@ impl GroupCoordinatorShard {
             splittable: true,
             ..GroupDecision::default()
         };
+        let cluster = self.cluster.clone();
         let (_, mut turn) = self.parts("", &mut out, now);
-        offsets::delete_topics(hard, topics, &mut turn);
+        offsets::delete_topics(hard, &cluster, topics, &mut turn);
         let is_gone = |id| topics.iter().any(|(_, gone)| *gone == id);
         self.forget_share_topics(hard, is_gone, &mut out, now);
         out

@@ -35,6 +35,7 @@ mod tests;
 
 use std::sync::Arc;
 
+pub use offsets::kept_name;
 pub use partition::partition_for;
 pub use shard::{GroupCoordinator, GroupCoordinatorShard};
 pub use state::{GroupCoordinatorState, OffsetAndMetadata, Offsets};

@@ -2,6 +2,9 @@
 //!
 //! The live group decides who may commit; the offsets themselves are hard state. Offsets of subscribed topics never expire. An Empty group's
 //! offsets expire when the group has been empty for the retention time. Other offsets expire that long after their last commit.
+//!
+//! The offsets of a `KeptTopic` move to a name that no topic can have, and stay there until the topic's record is removed. To an earlier release,
+//! they are the offsets of a deleted topic, so it hides and deletes them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,6 +22,18 @@ use crate::state::{GroupCoordinatorState, OffsetAndMetadata};
 use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
+use dohle_controller::kept_topics::KeptTopic;
+
+const KEPT_PREFIX: &str = "deleted:";
+
+/// The topic name under which the offsets of a deleted topic are kept.
+pub fn kept_name(id: TopicId) -> Arc<str> {
+    format!("{KEPT_PREFIX}{id}").into()
+}
+
+pub(crate) fn is_kept_name(topic: &str) -> bool {
+    topic.starts_with(KEPT_PREFIX)
+}
 
 /// Checks whether the request may commit to the group. A valid commit also counts as the member's heartbeat.
 pub(crate) fn validate_commit(
@@ -356,7 +371,7 @@ fn expire_offsets(
     let mut all_expired = true;
     for offsets in hard.offset_store().of_group(group_id) {
         let topic = offsets.topic;
-        if is_subscribed(topic) {
+        if is_subscribed(topic) || is_kept_name(topic) {
             all_expired = false;
             continue;
         }
@@ -416,6 +431,7 @@ fn is_expired(
 /// Writes tombstones for the offsets of topics that were just deleted. Offsets of a newer topic with the same name are kept.
 pub(crate) fn delete_topics(
     hard: &GroupCoordinatorState,
+    cluster: &Cluster,
     topics: &[(Arc<str>, TopicId)],
     turn: &mut DecisionContext<'_>,
 ) {
@@ -423,7 +439,18 @@ pub(crate) fn delete_topics(
     let deleted: BTreeSet<(&str, TopicId)> =
         topics.iter().map(|(name, id)| (&**name, *id)).collect_set();
     let is_gone = |name: &str, id: TopicId| id.is_zero() || deleted.contains(&(name, id));
-    delete_for_deleted_topics(hard, Some(&names), is_gone, turn);
+    // Some offsets lack their topic's id.
+    let id_of = |name: &str| {
+        topics
+            .iter()
+            .find(|(own, _)| **own == *name)
+            .map(|(_, id)| *id)
+    };
+    let kept_id = |name: &str, id: TopicId| {
+        let id = if id.is_zero() { id_of(name)? } else { id };
+        KeptTopic::exists(&cluster.image, id).then_some(id)
+    };
+    delete_for_deleted_topics(hard, Some(&names), is_gone, kept_id, turn);
 }
 
 /// Like `delete_topics`, for topics that were deleted while these groups had no coordinator.
@@ -432,13 +459,21 @@ pub(crate) fn delete_lost_topics(
     cluster: &Cluster,
     turn: &mut DecisionContext<'_>,
 ) {
-    delete_for_deleted_topics(hard, None, |name, id| cluster.has_lost(name, id), turn);
+    let kept_id = |_: &str, id| KeptTopic::exists(&cluster.image, id).then_some(id);
+    delete_for_deleted_topics(
+        hard,
+        None,
+        |name, id| cluster.has_lost(name, id),
+        kept_id,
+        turn,
+    );
 }
 
 fn delete_for_deleted_topics(
     hard: &GroupCoordinatorState,
     names: Option<&BTreeSet<Arc<str>>>,
     is_gone: impl Fn(&str, TopicId) -> bool,
+    kept_id: impl Fn(&str, TopicId) -> Option<TopicId>,
     turn: &mut DecisionContext<'_>,
 ) {
     let committed = match names {
@@ -448,10 +483,24 @@ fn delete_for_deleted_topics(
     for offsets in committed {
         let (group, topic) = (offsets.group, offsets.topic);
         for (partition, offset) in offsets.partitions() {
-            if is_gone(topic, offset.value.topic_id) {
-                let tombstone = Record::tombstone_of_offset(group, topic, partition);
-                turn.out.records.push(tombstone);
+            if !is_gone(topic, offset.value.topic_id) {
+                continue;
             }
+            match kept_id(topic, offset.value.topic_id) {
+                Some(_) if is_kept_name(topic) => continue,
+                Some(topic_id) => turn.out.records.push(Record::OffsetCommit {
+                    group: group.clone(),
+                    topic: kept_name(topic_id),
+                    partition,
+                    value: Some(OffsetCommitValue {
+                        topic_id,
+                        ..offset.value
+                    }),
+                }),
+                None => {}
+            }
+            let tombstone = Record::tombstone_of_offset(group, topic, partition);
+            turn.out.records.push(tombstone);
         }
     }
     for (group, topic, partitions) in hard.open_transactions().in_topics(names) {

@@ -280,7 +280,24 @@ impl GroupCoordinatorState {
     pub fn committed_offsets(
         &self,
     ) -> impl Iterator<Item = (&Arc<str>, &Arc<str>, i32, OffsetAndMetadata)> {
-        self.offsets.iter()
+        let all = self.offsets.iter();
+        all.filter(|(_, topic, ..)| !crate::offsets::is_kept_name(topic))
+    }
+
+    /// Each group's offsets in a deleted topic that had this name, whether or not they have moved to their kept name yet.
+    pub fn kept_offsets(
+        &self,
+        name: &str,
+        id: TopicId,
+    ) -> Vec<(&Arc<str>, i32, OffsetAndMetadata)> {
+        let names = [name.into(), crate::offsets::kept_name(id)].into();
+        let found = self.offsets.in_topics(&names).into_iter();
+        let all = found.flat_map(|offsets| {
+            offsets
+                .partitions()
+                .map(move |(index, at)| (offsets.group, index, at))
+        });
+        all.filter(|(.., at)| at.value.topic_id == id).collect()
     }
 
     pub(crate) fn offset_store(&self) -> &OffsetStore {

@@ -5,6 +5,7 @@
 
 pub mod declared_topics;
 pub mod deleted_topics;
+pub mod kept_topics;
 pub mod placement;
 pub mod topic_policy;
 pub mod used_ids;
@@ -371,7 +372,10 @@ pub fn delete(
             Ok(())
         })
         .collect();
-    records.extend(deleted_topics::on_deletion(image, &deleted));
+    let in_backup = deleted_topics::on_deletion(image, &deleted);
+    let is_in_backup = |id| in_backup.contains_key(&id);
+    records.extend(kept_topics::on_deletion(image, &deleted, is_in_backup));
+    records.extend(in_backup.into_values());
     records.extend(used_ids::on_deletion(image, deleted));
     (records, results)
 }

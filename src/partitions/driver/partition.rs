@@ -11,6 +11,7 @@ pub(crate) mod damage;
 mod flush;
 
 pub mod following;
+mod kept;
 mod lagging;
 mod leadership;
 pub mod leading;
@@ -131,6 +132,8 @@ struct State {
     table_wait: Option<Box<TableWait>>,
     /// Set once the wall clock has been ahead of the deletion time.
     record_ages: Option<Box<[RecordAges; 2]>>,
+    /// The trimmed offsets whose files have yet to be kept. Retention and compaction wait for that.
+    to_keep: Option<Box<std::ops::Range<Offset>>>,
     /// See `ClosedTopic`.
     is_closed_to_clients: bool,
     /// The offset up to which the next cleaning may run, while the backup copies the log.
@@ -196,6 +199,7 @@ impl Partition {
                 tiering: Tiering::default(),
                 table_wait: None,
                 record_ages: None,
+                to_keep: None,
                 is_closed_to_clients: false,
                 cleaner_limit: None,
                 source_start: Offset::ZERO,

@@ -5,6 +5,7 @@
 //! replace it.
 
 mod deleted;
+mod kept;
 pub mod load;
 mod losses;
 mod lost_replicas;
@@ -21,6 +22,7 @@ use std::sync::{Arc, PoisonError};
 use crossbeam_utils::sync::{ShardedLock, ShardedLockReadGuard, ShardedLockWriteGuard};
 use parking_lot::Mutex;
 
+use self::kept::Adoption;
 pub use self::losses::{detect_old_copies, only_replicas};
 use self::lost_replicas::RecreatedReplicas;
 pub use self::topic_configs::TopicConfigs;
@@ -43,6 +45,7 @@ use dohle_base::metrics::events::Events;
 use dohle_base::types::{NodeId, Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
 use dohle_controller::delta::{MetadataDelta, TopicDelta};
 use dohle_controller::image::MetadataImage;
+use dohle_controller::kept_topics::{KeptTopic, Trims};
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
 use dohle_controller::topic_restore::ClosedTopic;
@@ -50,6 +53,7 @@ use dohle_controller::topics::is_internal;
 use dohle_host::supervisor::Supervisor;
 use dohle_log::{FoundLog, LogConfig, LogManager, PartitionLog};
 use dohle_metadata_driver::lease::HeldLease;
+use dohle_partition_logic::trust::LogConfidence;
 
 /// The local state of a partition.
 #[derive(Debug, Clone, Default)]
@@ -110,7 +114,7 @@ pub struct Partitions {
     /// Unfinished copies that a previous process left.
     futures: Mutex<HashMap<TopicPartition, FoundLog>>,
     recreated: RecreatedReplicas,
-    deleted: deleted::Deleted,
+    deleted: Arc<deleted::Deleted>,
     /// Set once the startup metadata has been applied. Any partition that appears later is new.
     pub(crate) started: AtomicBool,
     pub events: Events,
@@ -335,11 +339,12 @@ impl Partitions {
             after.is_stricter_than(before)
         });
         self.isr_changes.on_metadata(image, delta);
+        self.apply_trims(image, delta);
         // Handle deletions first, because a new topic may have reused a name.
         let mut has_deleted = false;
         for change in delta.topics.values() {
             if let TopicDelta::Deleted(before) = change {
-                self.remove_topic(before, now);
+                self.remove_topic(before, KeptTopic::exists(image, before.id), now);
                 has_deleted = true;
             }
         }
@@ -434,11 +439,8 @@ impl Partitions {
             .flatten();
         let futures = std::mem::take(&mut *self.futures.lock()).into_values();
         for stray in strays.chain(futures) {
-            self.set_aside(
-                stray.log,
-                "the cluster metadata does not assign this partition to this broker",
-                now,
-            );
+            let reason = "the cluster metadata does not assign this partition to this broker";
+            self.set_aside(stray.log, reason, now);
         }
     }
 
@@ -545,9 +547,16 @@ impl Partitions {
         };
         self.release_name(&name);
         let log_config = LogConfig::from(&*config);
-        let found = self.found_log(&name, topic.id, state, now)?;
-        let confidence =
+        let mut found = self.found_log(&name, topic.id, (configs.image, state), now)?;
+        let mut confidence =
             self.confidence_in(&name, topic.id, found.as_ref().map(|found| &found.log));
+        if found.is_none() {
+            match self.adopt(configs.image, (&name, topic.id), &log_config)? {
+                Adoption::NotPlanned => {}
+                Adoption::Adopted(log) => found = Some(*log),
+                Adoption::Lost => confidence = LogConfidence::MaybeShort,
+            }
+        }
         let confidence = confidence.under_rules(configs.image, state, config.durable_acks);
         let (log, high_watermark) = match found {
             Some(mut found) => {
@@ -569,6 +578,7 @@ impl Partitions {
         partition.with_log(|log| log.track(&self.upkeep.schedule));
         partition.set_confidence(confidence, Some(losses));
         partition.set_tier(configs.image.tier((topic.id, index)), &self.remote_log);
+        partition.set_trimmed(Trims::of(configs.image, (topic.id, index)).kept_offsets());
         partition.set_closed_to_clients(configs.image.has_service_record::<ClosedTopic>(&topic.id));
         table_waits::update(configs.image, topic, std::slice::from_ref(&partition));
         partition.report_traffic_to(&self.load.busy);
@@ -577,7 +587,7 @@ impl Partitions {
         Ok(partition)
     }
 
-    fn remove_topic(&self, topic: &TopicImage, now: TimestampMs) {
+    fn remove_topic(&self, topic: &TopicImage, is_kept: bool, now: TimestampMs) {
         let held = {
             let mut table = self.table_mut();
             if table.ids.get(&topic.name) == Some(&topic.id) {
@@ -589,7 +599,7 @@ impl Partitions {
         for partition in held.iter().flat_map(HeldTopic::held) {
             self.close_removed(partition, ErrorCode::UnknownTopicOrPartition);
             self.delete_future(partition, now);
-            self.note_deleted(partition, now);
+            self.note_deleted(partition, is_kept, now);
         }
     }
 
@@ -608,6 +618,7 @@ impl Partitions {
         self.put(topic, index, Slot::None);
         self.close_removed(&partition, ErrorCode::NotLeaderOrFollower);
         self.delete_future(&partition, now);
+        self.keep_trimmed(&partition, now);
         if partition.dir().is_online()
             && let Err(error) = partition.with_log(|log| self.logs.delete(log, now))
         {

@@ -25,6 +25,7 @@ pub use directory::journal_preparation::Urgency;
 pub use directory::journal_replay::has_unreplayed_journal;
 pub use directory::log_manager::{LogManager, OpenError, ZAB_DIR};
 pub use directory::replica_store::inventory::LogFolder;
+pub use directory::replica_store::kept::KeptFolder;
 pub use directory::replica_store::losses::{Loss, LossCheckpoint};
 pub use directory::replica_store::missing_files::{ACCEPT_LOSS, MissingFile, OnlyReplica};
 pub use directory::replica_store::stopped::StoppedLogs;

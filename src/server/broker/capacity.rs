@@ -237,14 +237,18 @@ pub(crate) async fn remove_unassigned_logs(
         return;
     }
     let (image, me) = (metadata.image(), NodeId(config.node_id));
+    // A log that is kept must be opened, because the journal may have its last records.
+    let kept = image.service_records::<dohle_controller::kept_topics::KeptTopic>();
+    let kept = BTreeSet::from_iter(kept.map(|(_, topic)| topic.definition.name));
     let is_assigned = |log: &TopicPartition| {
         let observed = config.observer_topics.as_ref();
-        image
-            .partition(&log.topic, log.partition)
-            .is_some_and(|state| {
-                state.replicas.contains(&me)
-                    || observed.is_some_and(|topics| topics.matches(&log.topic))
-            })
+        kept.contains(&*log.topic)
+            || image
+                .partition(&log.topic, log.partition)
+                .is_some_and(|state| {
+                    state.replicas.contains(&me)
+                        || observed.is_some_and(|topics| topics.matches(&log.topic))
+                })
     };
     if let Err(error) = logs.remove_unassigned(&is_assigned, &|id| deleted.contains(&id)) {
         dohle_base::warn!(%error, "cannot remove unassigned logs; opening them instead");

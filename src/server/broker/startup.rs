@@ -155,6 +155,7 @@ pub(crate) async fn start_node(
     let session_timeout_ms = config.broker_session_timeout_ms.unsigned_abs().into();
     crate::absent_brokers::wait(&node.metadata, Duration::from_millis(session_timeout_ms)).await;
     let context = follow_metadata(resolver, live, &node, parts.services, shutdown).await?;
+    node.partitions.keep_found(&node.metadata(), wall_clock());
     node.partitions.put_strays_aside(wall_clock());
     security::begin(&node.metadata, config).await?;
     let image = node.metadata();

@@ -90,14 +90,15 @@ pub trait DeletionHook: Send + Sync {
         limit: Duration,
     ) -> BoxFuture<'a, ()>;
 
-    /// Like `before_deletion`, for a request that deletes records of partitions that this broker leads.
+    /// Like `before_deletion`, for a request that deletes records of partitions that this broker leads. Returns the partitions that must not be
+    /// trimmed now.
     fn before_trim<'a>(
         &'a self,
         _node: &'a Node,
         _trims: &'a [PlannedTrim],
         _limit: Duration,
-    ) -> BoxFuture<'a, ()> {
-        Box::pin(std::future::ready(()))
+    ) -> BoxFuture<'a, Vec<(TopicId, PartitionId)>> {
+        Box::pin(std::future::ready(Vec::new()))
     }
 }
 
@@ -262,12 +263,17 @@ impl Hooks {
     }
 
     /// Like `prepare_deletion`, for a DeleteRecords request.
-    pub async fn prepare_trim(&self, node: &Node, trims: &[PlannedTrim], limit: Duration) {
+    pub async fn prepare_trim(
+        &self,
+        node: &Node,
+        trims: &[PlannedTrim],
+        limit: Duration,
+    ) -> Vec<(TopicId, PartitionId)> {
         let mut calls = Vec::new();
         for hook in &self.deletions {
             calls.push(hook.before_trim(node, trims, limit));
         }
-        join_all(calls).await;
+        join_all(calls).await.concat()
     }
 
     #[inline]

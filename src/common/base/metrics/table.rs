@@ -85,6 +85,8 @@ metric_table! {
     LOG_DIR_LOGS: Gauge "dohle_log_dir_logs" ["dir"] "Number of logs in the log directory";
     LOG_DIR_STRAYS: Gauge "dohle_log_dir_stray_logs" ["dir"] "Stray logs in the log directory: logs that belong to no partition and were renamed to *-stray with their records intact. Includes those found at startup and since";
     LOG_DIR_STRAY_BYTES: Gauge "dohle_log_dir_stray_bytes" ["dir"] "Size of the stray logs in the log directory, in bytes. dohle explain shows why they are kept";
+    LOG_DIR_KEPT_BYTES: Gauge "dohle_log_dir_kept_bytes" ["dir"] "Size of the deleted topics and records that the log directory keeps for dohle topics restore, in bytes";
+    LOG_DIR_KEPT_EVICTIONS: Counter "dohle_log_dir_kept_evictions_total" ["dir"] "Kept logs that were deleted before the end of their grace period, because the disk was nearly full";
     LOG_DIR_FULL: Gauge "dohle_log_dir_full" ["dir"] "1 while produce requests are rejected because the log directory is low on disk space";
     LOG_DIR_FREE: Gauge "dohle_log_dir_free_bytes" ["dir"] "Free space on the log directory's disk, in bytes";
     LOG_DIR_FLOOR: Gauge "dohle_log_dir_min_free_bytes" ["dir"] "Free space threshold below which produce requests are rejected, in bytes";

@@ -23,6 +23,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::{Now, Tick};
 use dohle_base::types::{Offset, ProducerId, TopicId};
 use dohle_controller::image::MetadataImage;
+use dohle_controller::kept_topics::KeptTopic;
 
 /// Identifies a share partition: a group and a topic partition.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -219,7 +220,7 @@ impl Coordinator for ShareCoordinator {
             Command::Metadata(image) => {
                 let is_first = soft.image.is_none();
                 if is_first {
-                    out = deleted(hard, |topic| image.topic_by_id(topic).is_none());
+                    out = deleted(hard, |topic| is_gone(&image, topic));
                 }
                 soft.image = Some(image);
             }
@@ -259,7 +260,7 @@ impl Coordinator for ShareCoordinator {
             let is_gone = |topic| {
                 soft.image
                     .as_ref()
-                    .is_some_and(|image| image.topic_by_id(topic).is_none())
+                    .is_some_and(|image| is_gone(image, topic))
             };
             out.records.retain(|record| !is_gone(record.key.topic));
             out.records.extend(deleted(hard, is_gone).records);
@@ -268,6 +269,10 @@ impl Coordinator for ShareCoordinator {
         }
         out
     }
+}
+
+fn is_gone(image: &MetadataImage, topic: TopicId) -> bool {
+    image.topic_by_id(topic).is_none() && !KeptTopic::exists(image, topic)
 }
 
 fn deleted(hard: &ShareCoordinatorState, is_gone: impl Fn(TopicId) -> bool) -> ShareDecision {

@@ -14,17 +14,18 @@ use crate::command::{ApiError, Command, ConfigEntry, CreatableTopic};
 use crate::configs::defaults::TopicDefaults;
 use crate::decide::{Environment, Mutations};
 use crate::image::MetadataImage;
+use crate::image::node_list::NodeList;
 use crate::image::topic_image::TopicImage;
 use crate::links;
 use crate::partitions::replay_on_scratch;
-use crate::records::Record;
 use crate::records::services::{OpaqueRecord, RecordSwap, ServiceRecord, command_for};
+use crate::records::{PartitionRecord, Record};
 use crate::tiers::{self, TierHead};
 use crate::topics::deleted_topics::TopicDefinition;
 use crate::topics::topic_policy::Policy;
 use crate::{configs, topics};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{Offset, PartitionId, ProducerId, TopicId};
+use dohle_base::types::{NodeId, Offset, PartitionId, ProducerId, TopicId};
 
 /// A topic whose leaders reject clients with a retriable error: one that is being restored, or one that is about to be replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -91,6 +92,63 @@ pub enum RestoreStep {
         #[n(2)]
         has_own_producers: bool,
     },
+    /// Like `Create`, for a topic whose partitions adopt the files of a deleted one. An earlier release must reject this step.
+    #[n(2)]
+    Adopt {
+        #[n(0)]
+        definition: TopicDefinition,
+        #[n(1)]
+        holders: BTreeMap<PartitionId, Holders>,
+    },
+}
+
+/// The brokers of a deleted partition.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Holders {
+    #[n(0)]
+    pub replicas: Vec<NodeId>,
+    /// Those that have prepared the same log for its adoption. Only they begin in sync.
+    #[n(1)]
+    pub adopters: Vec<NodeId>,
+}
+
+impl Holders {
+    /// Puts the partition on its adopters and its other previous replicas. New brokers replace those that have left.
+    fn place(&self, image: &MetadataImage, placed: &mut PartitionRecord) -> Result<(), ApiError> {
+        let takes_replicas =
+            |node: &NodeId| image.broker(*node).is_some_and(|it| it.takes_replicas());
+        let mut replicas = Vec::new();
+        let adopters = self.adopters.iter().filter(|node| image.is_active(**node));
+        let previous = self.replicas.iter().filter(|node| takes_replicas(node));
+        for node in adopters.chain(previous).chain(placed.replicas.iter()) {
+            if !replicas.contains(node) && replicas.len() < placed.replicas.len() {
+                replicas.push(*node);
+            }
+        }
+        // The previous order has the preferred leader.
+        replicas.sort_by_key(|node| {
+            self.replicas
+                .iter()
+                .take_while(|other| *other != node)
+                .count()
+        });
+        let is_adopter = |node: &NodeId| self.adopters.contains(node) && image.is_active(*node);
+        let isr: NodeList = replicas.iter().copied().filter(is_adopter).collect();
+        if isr.is_empty() {
+            let reason = format!(
+                "no broker with the files of partition {} is running",
+                placed.partition
+            );
+            return Err(ApiError::new(ErrorCode::BrokerNotAvailable, reason));
+        }
+        *placed = PartitionRecord::new(
+            placed.topic_id,
+            placed.partition,
+            replicas.into_iter().collect(),
+            isr,
+        );
+        Ok(())
+    }
 }
 
 impl ServiceRecord for RestoreCommand {
@@ -117,11 +175,16 @@ impl RestoreCommand {
                 heads,
                 replaces,
             } => {
-                let mut records = create(image, (self.id, definition), *replaces, env)?;
+                let none = &BTreeMap::new();
+                let mut records = create(image, (self.id, definition), *replaces, none, env)?;
                 let head = |(index, head)| tiers::record((self.id, index), Some(head));
                 records.extend(heads.iter().map(|(index, own)| head((*index, own))));
                 records
             }
+            RestoreStep::Adopt {
+                definition,
+                holders,
+            } => create(image, (self.id, definition), None, holders, env)?,
             RestoreStep::Open {
                 ends,
                 producer,
@@ -140,6 +203,7 @@ fn create(
     image: &MetadataImage,
     (id, definition): (TopicId, &TopicDefinition),
     replaces: Option<TopicId>,
+    holders: &BTreeMap<PartitionId, Holders>,
     env: &mut Environment<'_>,
 ) -> Result<Vec<Record>, ApiError> {
     let (name, mut epochs) = (&definition.name, definition.epochs.clone());
@@ -175,6 +239,13 @@ fn create(
     let (mut created, _) = topics::create_one(&image, &topic, &policy, &mut env)?;
     let (own, none) = (topics::overrides(&topic)?, Default::default());
     configs::defaults::check_essentials(name, &none, &own, env.schema)?;
+    for record in &mut created {
+        if let Record::Partition(placed) = record
+            && let Some(holders) = holders.get(&placed.partition)
+        {
+            holders.place(&image, placed)?;
+        }
+    }
     links::mark_mirrored(&mut created, &epochs);
     records.extend(created);
     records.extend(match definition.defaults == TopicDefaults::default() {
@@ -276,6 +347,33 @@ mod tests {
         assert_eq!((state.replicas.len(), state.leader_epoch.0), (2, 4));
         assert!(image.links().wanted_copies().eq([("t", 3)]));
         assert_eq!(image.tier((ID, FIRST)).unwrap().start, Offset(5));
+    }
+
+    #[test]
+    fn only_adopters_begin_in_sync_and_a_new_broker_replaces_a_removed_one() {
+        let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
+        let RestoreStep::Create { definition, .. } = creation(None) else {
+            unreachable!()
+        };
+        let adopt = |adopter| {
+            let holders = Holders {
+                replicas: [3, 9, 2].map(NodeId).into(),
+                adopters: vec![NodeId(adopter)],
+            };
+            RestoreStep::Adopt {
+                definition: definition.clone(),
+                holders: [(FIRST, holders)].into(),
+            }
+        };
+        let first = swap(&image, 1);
+        assert!(!submit(&mut image, adopt(9), first.clone()));
+        assert!(submit(&mut image, adopt(2), first));
+        let state = image.topic("t").unwrap().partition(FIRST).unwrap();
+        assert_eq!(state.replicas[..], [3, 2, 1].map(NodeId));
+        assert_eq!(
+            (state.leader, &state.isr[..]),
+            (NodeId(2), &[NodeId(2)][..])
+        );
     }
 
     #[test]

@@ -20,7 +20,7 @@ use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TimestampMs, TopicId};
 /// An option of tiered storage.
 pub const GRACE_OPTION: &str = "remote.log.backup.grace.ms";
 /// Further deletions have no grace period.
-const MAX_DELETED_TOPICS: usize = 10_000;
+pub(super) const MAX_DELETED_TOPICS: usize = 10_000;
 
 /// Everything that is needed to create a topic again.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -91,6 +91,9 @@ pub struct DeletedTopic {
     /// The partitions whose remote tier had no segment list.
     #[cbor(n(3), default)]
     pub without_list: BTreeSet<PartitionId>,
+    /// The grace period at the time of the deletion. `None` from release 0.5.
+    #[n(4)]
+    pub period_ms: Option<i64>,
 }
 
 impl ServiceRecord for DeletedTopic {
@@ -118,16 +121,11 @@ impl ServiceRecord for GracePeriod {
 impl OpaqueRecord for GracePeriod {}
 
 impl GracePeriod {
-    /// The longest period of any registered broker. A broker that is down counts only if `includes_fenced`.
-    pub fn longest(image: &MetadataImage, includes_fenced: bool) -> Option<Self> {
-        let counts = |id| {
-            image
-                .broker(id)
-                .is_some_and(|broker| includes_fenced || !broker.fenced)
-        };
+    /// The longest period of any registered broker. A broker that is down counts too, so that a restart ends no period.
+    pub fn longest(image: &MetadataImage) -> Option<Self> {
         let periods = image
             .service_records::<Self>()
-            .filter(|(id, _)| counts(*id));
+            .filter(|(id, _)| image.broker(*id).is_some());
         periods
             .map(|(_, period)| period)
             .max_by_key(|period| period.ms)
@@ -172,9 +170,9 @@ pub fn is_restorable(image: &MetadataImage, broker: &BrokerConfig, topic: &Topic
 }
 
 /// The records that accompany the deletion of these topics.
-pub(crate) fn on_deletion(image: &MetadataImage, ids: &[TopicId]) -> Vec<Record> {
-    let Some(period) = GracePeriod::longest(image, true) else {
-        return Vec::new();
+pub(crate) fn on_deletion(image: &MetadataImage, ids: &[TopicId]) -> BTreeMap<TopicId, Record> {
+    let Some(period) = GracePeriod::longest(image) else {
+        return BTreeMap::new();
     };
     let policy = if period.compacts_by_default {
         "compact"
@@ -201,8 +199,9 @@ pub(crate) fn on_deletion(image: &MetadataImage, ids: &[TopicId]) -> Vec<Record>
             definition: TopicDefinition::of(image, topic),
             cluster: cluster_directory(image),
             time: None,
+            period_ms: Some(period.ms),
         };
-        DeletedTopic::to_record(&topic.id, Some(&deleted))
+        (topic.id, DeletedTopic::to_record(&topic.id, Some(&deleted)))
     });
     records.collect()
 }

@@ -204,6 +204,10 @@ impl Partition {
 
 impl WriteGuard<'_> {
     fn begin_cleaning(&mut self, now: TimestampMs) -> io::Result<Option<CleaningPlan>> {
+        if self.has_unkept_records() {
+            self.log_mut().reschedule(LogTask::Compaction);
+            return Ok(None);
+        }
         let bound = self.compaction_bound();
         let mut plan = self.detached(|log| log.begin_cleaning(bound, now))?;
         if let Some(plan) = &mut plan {
@@ -228,6 +232,10 @@ impl WriteGuard<'_> {
     }
 
     fn begin_deletion(&mut self, limit: Offset, now: TimestampMs) -> io::Result<Option<Deletion>> {
+        if self.has_unkept_records() {
+            self.log_mut().reschedule(LogTask::Retention);
+            return Ok(None);
+        }
         let is_tiered = self.tier_head().is_some();
         let may_roll = is_tiered && self.usable().and(self.check_settled()).is_ok();
         // The retention of a tiered partition is decided in the metadata.

@@ -1,4 +1,5 @@
-//! Removes deleted partitions from the background queues, and renames their directories: immediately, or on a background thread if there are many.
+//! Removes deleted partitions from the background queues, and renames their directories: immediately, or on a background thread if there are many, or if they
+//! are kept, which needs a flush.
 //!
 //! The thread that applies commits also keeps the ensemble alive, and 100,000 renames take seconds. Invariant: a directory is renamed
 //! before a new log is created in its place, and before a clean shutdown is recorded.
@@ -10,13 +11,32 @@ use std::sync::atomic::Ordering::Relaxed;
 use parking_lot::Mutex;
 
 use super::Partitions;
+use super::kept::warn_if_undescribed;
 use crate::partition::Partition;
+use dohle_base::disk::is_disk_full;
 use dohle_base::error::ErrorCode;
+use dohle_base::parallel;
 use dohle_base::types::{TimestampMs, TopicPartition};
-use dohle_log::{LogManager, MANY_LOGS};
+use dohle_log::{LogManager, MANY_LOGS, SYNC_THREADS};
 
-/// Deleted partitions that are closed but not renamed yet. The lock is held during each rename.
-pub(super) type Deleted = Arc<Mutex<BTreeMap<TopicPartition, (Arc<Partition>, TimestampMs)>>>;
+#[derive(Debug)]
+struct Removed {
+    partition: Arc<Partition>,
+    /// See `KeptTopic`.
+    is_kept: bool,
+    at: TimestampMs,
+}
+
+/// The deleted partitions that are closed.
+#[derive(Debug, Default)]
+pub(super) struct Deleted {
+    /// Those that are not renamed yet. The lock is held during each rename.
+    named: Mutex<BTreeMap<TopicPartition, Removed>>,
+    /// The kept logs that are not described yet.
+    renamed: Mutex<Vec<Removed>>,
+    /// Held until the logs that were taken from `renamed` are described.
+    finishing: Mutex<()>,
+}
 
 /// Requests and threads can hold a removed partition for a while, so one sweep is not enough.
 const SWEEPS_PER_REMOVAL: u32 = 60;
@@ -41,62 +61,124 @@ impl Partitions {
         }
     }
 
-    pub(super) fn note_deleted(&self, partition: &Arc<Partition>, now: TimestampMs) {
+    pub(super) fn note_deleted(&self, partition: &Arc<Partition>, is_kept: bool, at: TimestampMs) {
         let name = TopicPartition::new(Arc::clone(&partition.topic), partition.index.0);
-        self.deleted
-            .lock()
-            .insert(name, (Arc::clone(partition), now));
+        let removed = Removed {
+            partition: Arc::clone(partition),
+            is_kept,
+            at,
+        };
+        self.deleted.named.lock().insert(name, removed);
     }
 
     /// Called after a commit that deleted topics.
     pub(super) fn schedule_renames(&self) {
         let (deleted, logs) = (Arc::clone(&self.deleted), Arc::clone(&self.logs));
-        let (rename, supervisor) = (
-            move || rename_all(&deleted, &logs),
-            self.supervisor().clone(),
-        );
+        let (rename, supervisor) = (move || deleted.finish_all(&logs), self.supervisor().clone());
         let thread = std::thread::Builder::new().name("log-delete".into());
-        let is_few = self.deleted.lock().len() < MANY_LOGS;
-        if is_few
-            || thread
-                .spawn(move || supervisor.run_until_done("log-delete", rename))
-                .is_err()
+        let named = self.deleted.named.lock();
+        let is_quick = named.len() < MANY_LOGS && named.values().all(|removed| !removed.is_kept);
+        drop(named);
+        if is_quick {
+            self.deleted.rename_all(&self.logs);
+        } else if thread
+            .spawn(move || supervisor.run_until_done("log-delete", rename))
+            .is_err()
         {
             self.rename_deleted();
         }
     }
 
-    /// Renames all remaining partitions synchronously.
-    pub(crate) fn rename_deleted(&self) {
-        rename_all(&self.deleted, &self.logs);
+    /// Renames all remaining partitions synchronously, and completes the kept logs.
+    pub fn rename_deleted(&self) {
+        self.deleted.finish_all(&self.logs);
     }
 
-    /// Renames a deleted partition now, because a new topic needs its name.
+    /// Renames a deleted partition now, because a new topic needs its name. The topic will need the next names too.
     pub(super) fn release_name(&self, name: &TopicPartition) {
-        let mut deleted = self.deleted.lock();
-        if let Some((partition, at)) = deleted.remove(name) {
-            rename(&self.logs, &partition, at);
+        let mut named = self.deleted.named.lock();
+        if named.contains_key(name) {
+            self.deleted.rename_some(&mut named, name, &self.logs);
         }
     }
 }
 
-fn rename_all(deleted: &Deleted, logs: &LogManager) {
-    loop {
-        let mut deleted = deleted.lock();
-        let Some((_, (partition, at))) = deleted.pop_first() else {
-            return;
-        };
-        rename(logs, &partition, at);
-        // Unlock fairly. Otherwise, topics that are being created concurrently would each wait a long time for this lock.
-        parking_lot::MutexGuard::unlock_fair(deleted);
+impl Deleted {
+    /// Renames the partitions from `first` on, as many as can be flushed together.
+    fn rename_some(
+        &self,
+        named: &mut BTreeMap<TopicPartition, Removed>,
+        first: &TopicPartition,
+        logs: &LogManager,
+    ) {
+        let is_kept = named.get(first).is_some_and(|removed| removed.is_kept);
+        let names = named
+            .range(first..)
+            .take(if is_kept { SYNC_THREADS } else { 1 });
+        let names = Vec::from_iter(names.map(|(name, _)| name.clone()));
+        let some = Vec::from_iter(names.iter().filter_map(|name| named.remove(name)));
+        parallel::for_each(some, SYNC_THREADS, |removed| {
+            if removed.rename(logs) {
+                self.renamed.lock().push(removed);
+            }
+        });
+    }
+
+    fn rename_all(&self, logs: &LogManager) {
+        loop {
+            let mut named = self.named.lock();
+            let Some(first) = named.keys().next().cloned() else {
+                return;
+            };
+            self.rename_some(&mut named, &first, logs);
+            // Unlock fairly. Otherwise, topics that are being created concurrently would each wait a long time for this lock.
+            parking_lot::MutexGuard::unlock_fair(named);
+        }
+    }
+
+    fn finish_all(&self, logs: &LogManager) {
+        self.rename_all(logs);
+        let _finishing = self.finishing.lock();
+        let renamed = std::mem::take(&mut *self.renamed.lock());
+        parallel::for_each(
+            renamed,
+            SYNC_THREADS,
+            |Removed { partition, at, .. }| {
+                let has_loss = partition.has_loss();
+                warn_if_undescribed(partition.with_log(|log| {
+                    logs.store_of(log.directory())?
+                        .finish_keeping(log, has_loss, at)
+                }));
+            },
+        );
     }
 }
 
-fn rename(logs: &LogManager, partition: &Partition, at: TimestampMs) {
-    // If the directory is offline, the next startup finds the log as a stray.
-    if partition.dir().is_online()
-        && let Err(error) = partition.with_log(|log| logs.delete(log, at))
-    {
-        dohle_base::error!(%partition, %error, "failed to rename a deleted partition's directory");
+impl Removed {
+    /// Returns whether the log is kept.
+    fn rename(&self, logs: &LogManager) -> bool {
+        let Self { partition, at, .. } = self;
+        // If the directory is offline, the next startup finds the log.
+        if !partition.dir().is_online() {
+            return false;
+        }
+        if self.is_kept {
+            let kept = partition
+                .keep_trimmed(logs, *at)
+                .and_then(|()| partition.with_log(|log| logs.store_of(log.directory())?.keep(log)));
+            let Err(error) = kept else {
+                return true;
+            };
+            // Without this deletion, a full disk might stay full.
+            if !is_disk_full(&error) {
+                dohle_base::error!(%partition, %error, "cannot keep the log of a deleted topic; leaving it for the next start");
+                return false;
+            }
+            dohle_base::warn!(%partition, %error, "cannot keep the log of a deleted topic; deleting it");
+        }
+        if let Err(error) = partition.with_log(|log| logs.delete(log, *at)) {
+            dohle_base::error!(%partition, %error, "failed to rename a deleted partition's directory");
+        }
+        false
     }
 }

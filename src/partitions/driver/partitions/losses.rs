@@ -49,7 +49,7 @@ pub fn only_replicas(configs: &TopicConfigs<'_>, me: NodeId) -> Vec<OnlyReplica>
 
 impl Partitions {
     /// The loss that the log directories show for a replica. `log` is `None` if startup found none.
-    fn known_loss(
+    pub(super) fn known_loss(
         &self,
         name: &TopicPartition,
         id: TopicId,

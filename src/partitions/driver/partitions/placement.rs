@@ -17,6 +17,7 @@ use dohle_base::config::{BrokerConfig, RebalanceMode};
 use dohle_base::disk::{LogDirOffline, is_path_error};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
+use dohle_controller::MetadataImage;
 use dohle_controller::records::DirectoryId;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
 use dohle_log::{FoundLog, LogConfig, PartitionLog, can_be_moved};
@@ -27,7 +28,7 @@ impl Partitions {
         &self,
         name: &TopicPartition,
         id: TopicId,
-        state: &PartitionState,
+        (image, state): (&MetadataImage, &PartitionState),
         now: TimestampMs,
     ) -> io::Result<Option<FoundLog>> {
         let found = self.found.lock().remove(name).unwrap_or_default();
@@ -36,11 +37,8 @@ impl Partitions {
             .into_iter()
             .partition(|found| found.log.topic_id() == id);
         for stale in stale {
-            self.set_aside(
-                stale.log,
-                "the current topic with this name has a different topic id",
-                now,
-            );
+            let reason = "the current topic with this name has a different topic id";
+            self.keep_or_set_aside(image, stale, reason, now);
         }
         let assigned = self.assigned_directory(state);
         let mut at = found.iter().position(|found| {

@@ -268,6 +268,7 @@ fn delete_aged_segments(partitions: &Partitions, wall: TimestampMs, continues: i
 
 /// Skips a log that is being cleaned.
 pub fn delete_old_segments_of(partitions: &Partitions, partition: &Partition, now: TimestampMs) {
+    partitions.keep_trimmed(partition, now);
     let mut renamed = partition.delete_old_segments(now);
     if let Ok(Some(files)) = &mut renamed {
         // The deadline is tested by the wall clock.

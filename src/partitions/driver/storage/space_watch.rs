@@ -64,6 +64,7 @@ pub fn look(partitions: &Partitions, config: &BrokerConfig, since: Duration) -> 
     if let Some(remote) = partitions.remote_log().get() {
         remote.release_space();
     }
+    partitions.evict_kept();
     for dir in partitions.logs().dirs() {
         // A directory failure is reported separately, by the directory.
         if let Ok(Some(inodes)) = partitions.logs().inodes(dir.path()) {

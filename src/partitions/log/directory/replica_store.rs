@@ -21,6 +21,7 @@ mod cuts;
 mod file_removal;
 mod folders;
 pub(crate) mod inventory;
+pub(crate) mod kept;
 mod loss_evidence;
 pub(crate) mod losses;
 pub(crate) mod missing_files;
@@ -95,6 +96,7 @@ pub struct ReplicaStore {
     lost_journal: OnceLock<PathBuf>,
     lost_partition: OnceLock<PathBuf>,
     strays: Mutex<BTreeMap<PathBuf, stray_list::Stray>>,
+    kept: Mutex<kept::Inventory>,
 }
 
 impl ReplicaStore {
@@ -117,6 +119,7 @@ impl ReplicaStore {
             lost_journal: OnceLock::new(),
             lost_partition: OnceLock::new(),
             strays: Mutex::default(),
+            kept: Mutex::default(),
         }
     }
 
@@ -211,12 +214,7 @@ impl ReplicaStore {
     /// journal entries if this replica returns. After a crash, the directory may reappear although the metadata no longer lists it.
     /// A failed rename is retried in the background.
     pub fn delete(&self, log: &mut PartitionLog, now: TimestampMs) -> io::Result<()> {
-        self.dir.log_removed();
-        self.removals.fetch_add(1, Ordering::SeqCst);
-        log.mark_out_of_use();
-        if let Some(journal) = self.journal.get().filter(|_| log.is_journaled) {
-            journal.log_left((log.topic_id(), log.topic_partition().partition));
-        }
+        self.release(log);
         if !log.is_made() {
             return Ok(());
         }
@@ -241,6 +239,16 @@ impl ReplicaStore {
         let mut pending_deletions = self.doomed.lock();
         pending_deletions.folders.push((to, remove_at));
         Ok(())
+    }
+
+    /// Ends the directory's responsibility for a log.
+    fn release(&self, log: &mut PartitionLog) {
+        self.dir.log_removed();
+        self.removals.fetch_add(1, Ordering::SeqCst);
+        log.mark_out_of_use();
+        if let Some(journal) = self.journal.get().filter(|_| log.is_journaled) {
+            journal.log_left((log.topic_id(), log.topic_partition().partition));
+        }
     }
 
     /// Renames a log that belongs to no partition on this broker. No deletion was requested, so its records are kept until they prove redundant, or an operator

@@ -13,6 +13,7 @@ use super::recovery::OpenLog;
 use super::resume_point::RESUME_POINT;
 use crate::cleaner;
 use crate::directory::checkpoint;
+use crate::directory::replica_store::kept::DESCRIPTION;
 use crate::directory::replica_store::missing_files::MissingFile;
 use crate::integrity::manifest::{Manifest, Replacement, SegmentEntry, Summary};
 use crate::integrity::manifest_additions::ADDITIONS;
@@ -110,7 +111,8 @@ impl<'a> FolderContents<'a> {
                 segments.push(LogSegment::new(Arc::clone(dir), Offset(base), size));
             }
         }
-        leftovers.retain(|path| !path.ends_with(RESUME_POINT) && !path.ends_with(SYNC_STAMP));
+        let needed = [RESUME_POINT, SYNC_STAMP, DESCRIPTION];
+        leftovers.retain(|path| !needed.iter().any(|name| path.ends_with(name)));
         segments.cold_sort_by_key(LogSegment::base_offset);
         let manifest = match has_manifest_file {
             true => read_manifest(storage, dir, true)?,

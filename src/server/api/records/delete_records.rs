@@ -57,19 +57,25 @@ pub(crate) async fn handle(
         named.extend(indexes.map(|index| (topic.name.as_str(), index)));
     }
     let stalled = unflushed_acks::wait(&ctx, &named).await;
-    // The hooks may not save the records that arrive while they run, so those are not deleted.
+    // The hooks do not cover the records that arrive while they run, so those are not deleted.
     let ends: BTreeMap<_, _> = named
         .iter()
         .filter_map(|&(name, index)| Some(((name, index), high_watermark(&ctx, name, index)?)))
         .collect();
     let trims = planned_trims(&ctx, &request, &ends);
     let hooks = &ctx.node.hooks;
-    hooks.prepare_trim(&ctx.node, &trims, within / 2).await;
+    let limit = (within / 2).max(MIN_CONTROLLER_WAIT);
+    let refused = BTreeSet::from_iter(hooks.prepare_trim(&ctx.node, &trims, limit).await);
     let minimum = Instant::now() + MIN_CONTROLLER_WAIT;
     // Delete from all partitions before waiting for any.
     let mut deleted = Vec::new();
     for topic in &request.topics {
         let allowed = may_delete(&ctx, &topic.name);
+        let id = ctx
+            .node
+            .metadata()
+            .topic_id(&topic.name)
+            .unwrap_or_default();
         let partitions = topic.partitions.iter().map(|requested| {
             let index = PartitionId(requested.partition_index);
             let key = (topic.name.as_str(), index);
@@ -78,8 +84,10 @@ pub(crate) async fn handle(
                 Some(end) if requested.offset == HIGH_WATERMARK && !is_stalled => end.0,
                 _ => requested.offset,
             };
-            let deleted =
-                allowed.and_then(|()| delete(&ctx, &topic.name, index, before, is_stalled));
+            let deleted = allowed.and_then(|()| match refused.contains(&(id, index)) {
+                true => Err(ErrorCode::RequestTimedOut),
+                false => delete(&ctx, &topic.name, index, before, is_stalled),
+            });
             (index, deleted)
         });
         let in_time = |(index, deleted): (PartitionId, Result<Deleted, ErrorCode>)| {

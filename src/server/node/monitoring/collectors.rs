@@ -165,6 +165,10 @@ fn log_dirs(node: &Node, samples: &mut Samples) {
         let strays = place.dir.stray_count();
         samples.push(table::LOG_DIR_STRAYS, &[&path], strays as f64);
         let store = node.partitions.logs().store_of(place.dir.path());
+        let store = store.ok();
+        let (kept_bytes, evictions) = store.map_or((0, 0), |store| store.kept_totals());
+        samples.push(table::LOG_DIR_KEPT_BYTES, &[&path], kept_bytes as f64);
+        samples.push(table::LOG_DIR_KEPT_EVICTIONS, &[&path], evictions as f64);
         let stray_bytes = store.map_or(0, |store| store.stray_bytes());
         samples.push(table::LOG_DIR_STRAY_BYTES, &[&path], stray_bytes as f64);
         let space = place.dir.space();

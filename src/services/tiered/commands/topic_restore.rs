@@ -21,6 +21,8 @@ use dohle_tiered::topic_restore::api::{
 use serde_json::json;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The first interval. A restore that copies nothing ends soon.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// The interval between progress lines, if standard error is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long the command waits for a cluster that stops responding.
@@ -302,11 +304,17 @@ fn print_preview(preview: &Preview, output: OutputArgs, is_dry_run: bool) {
         .collect();
     let mut lines = vec![
         format!("from:     {} (id {}{deleted})", source.topic, source.id),
-        format!(
-            "backup:   {}, {offsets} offsets, last changed at {}",
-            bytes(source.bytes),
-            source.backup_time.map_or("-".to_owned(), show)
-        ),
+        match preview.reads_files {
+            true => format!(
+                "files:    {}, {offsets} offsets, kept by the replicas",
+                bytes(source.bytes)
+            ),
+            false => format!(
+                "backup:   {}, {offsets} offsets, last changed at {}",
+                bytes(source.bytes),
+                source.backup_time.map_or("-".to_owned(), show)
+            ),
+        },
         format!(
             "to:       {}, partition count {}, replication factor {}, {} on disk per replica",
             preview.name,
@@ -337,7 +345,7 @@ fn print_preview(preview: &Preview, output: OutputArgs, is_dry_run: bool) {
 /// Shows the progress until the restore has ended.
 async fn follow(client: &Client, mut status: Status) -> Result<Status, Failure> {
     let (mut progress, mut notes) = (Progress::start(), Vec::new());
-    let (mut printed, mut seen) = (Instant::now(), Instant::now());
+    let (began, mut printed, mut seen) = (Instant::now(), Instant::now(), Instant::now());
     while !status.has_ended() {
         progress.update_if_due(|elapsed| format!("{} s: {}", elapsed.as_secs(), status.progress()));
         if printed.elapsed() >= LINE_INTERVAL {
@@ -350,7 +358,7 @@ async fn follow(client: &Client, mut status: Status) -> Result<Status, Failure> 
             new.for_each(|note| print_warning(&plain(note)));
             notes.clone_from(&status.notes);
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep((began.elapsed() / 8).clamp(MIN_POLL_INTERVAL, POLL_INTERVAL)).await;
         // Any broker can fail, or lag behind the one that has started the restore.
         let found = statuses(client, &Request::Status).await.unwrap_or_default();
         match found.into_iter().find(|found| found.id == status.id) {
@@ -394,6 +402,6 @@ pub async fn deletion_note(client: &Client, topic: &str) -> Option<String> {
             let note = format!("for the next {}, `dohle topics restore {topic}` can restore it", span(ms.saturating_add(ms / 1000)));
             if is_stale { format!("{note}; but {STALE_BACKUP}") } else { note }
         }
-        None => "it cannot be restored: only tiered and compacted topics can, and only with remote.log.backup.grace.ms".to_owned(),
+        None => "it cannot be restored: that needs log.deletion.grace.ms, or remote.log.backup.grace.ms for a tiered or compacted topic".to_owned(),
     })
 }

@@ -32,7 +32,7 @@ impl ServiceRecord for Purged {
 
 impl OpaqueRecord for Purged {}
 
-/// The backup could not be completed before this topic's deletion.
+/// The backup lacks the last records of this deleted topic, and no replica has kept them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct StaleBackup {}
 
@@ -43,7 +43,7 @@ impl ServiceRecord for StaleBackup {
 
 impl OpaqueRecord for StaleBackup {}
 
-/// When the backup last failed before a DeleteRecords request for this topic.
+/// When the backup last failed before a DeleteRecords request for this topic. Only release 0.5 writes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct UnsavedTrim(#[n(0)] pub TimestampMs);
 

@@ -18,6 +18,7 @@ pub mod metrics;
 pub mod objects;
 pub mod ownership;
 pub mod pace;
+pub mod periods;
 pub mod policy;
 pub mod producers;
 pub mod purge;

@@ -4,6 +4,7 @@
 //! any time, and two brokers may briefly do the same work.
 
 pub mod checks;
+pub mod files;
 pub mod merge;
 pub mod notes;
 pub mod staged;
@@ -14,6 +15,7 @@ use std::ops::Range;
 
 use minicbor::{Decode, Encode};
 
+use self::files::Files;
 use self::merge::Seam;
 use self::notes::Note;
 use self::staged::StagedLog;
@@ -121,6 +123,9 @@ pub struct Restore {
     /// For a merge: the end of each partition's planned offsets, without trailing transaction markers.
     #[cbor(n(16), default)]
     pub data_ends: Vec<Offset>,
+    /// The records come from the files that the replicas have kept, and not from the bucket.
+    #[cbor(n(17), default)]
+    pub reads_files: bool,
 }
 
 impl ServiceRecord for Restore {
@@ -151,6 +156,9 @@ pub struct Part {
     /// The number of offsets that are lost with the replaced partition.
     #[cbor(n(6), default)]
     pub discarded: i64,
+    /// Set if `Restore::reads_files`. `log` then describes records that have no objects.
+    #[n(7)]
+    pub files: Option<Files>,
 }
 
 impl ServiceRecord for Part {
@@ -252,6 +260,14 @@ impl Restore {
     /// id, but a different history.
     pub fn replaces_original(&self, cluster: &str) -> bool {
         self.replaces == Some(self.source.id) && self.source.cluster == cluster
+    }
+
+    /// Whether the new topic may take over the deleted topic's directories. Any other restore needs them to stay, or changes the batches.
+    pub fn may_adopt(&self) -> bool {
+        self.reads_files
+            && self.source.deleted_at.is_some()
+            && self.replaces.is_none()
+            && self.takes_over_name()
     }
 
     pub fn planned(&self, index: PartitionId) -> Range<Offset> {
@@ -385,6 +401,17 @@ impl Restore {
             definition
                 .configs
                 .insert("remote.storage.enable".to_owned(), "true".to_owned());
+        }
+        let holders = self.partitions().zip(parts).filter_map(|(index, part)| {
+            let holders = &part.files.as_ref()?.holders;
+            (!holders.adopters.is_empty()).then(|| (index, holders.clone()))
+        });
+        let holders: BTreeMap<_, _> = holders.collect();
+        if !holders.is_empty() {
+            return RestoreStep::Adopt {
+                definition,
+                holders,
+            };
         }
         RestoreStep::Create {
             definition,

@@ -1,5 +1,6 @@
 //! The task that keeps the backup in the bucket current. Each broker backs up the partitions that it leads, and one broker backs up the metadata.
 
+mod kept;
 mod partitions;
 pub(crate) mod requests;
 mod status;

@@ -55,11 +55,7 @@ fn changed_topics(image: &MetadataImage, delta: &MetadataDelta) -> Vec<TopicId> 
 impl Unrecorded {
     pub(crate) fn on_metadata(&self, node: &Node, image: &MetadataImage, delta: &MetadataDelta) {
         let ids = changed_topics(image, delta);
-        if !ids.is_empty()
-            && own_period(node)
-                .or(GracePeriod::longest(image, false))
-                .is_some()
-        {
+        if !ids.is_empty() && own_period(node).or(GracePeriod::longest(image)).is_some() {
             self.note(&node.config(), image, ids, node.now());
         }
     }

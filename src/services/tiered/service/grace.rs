@@ -1,29 +1,25 @@
-//! Drives the grace period (`dohle_tiered_logic::grace`): completes the backup before a deletion, saves the offsets of a deleted topic's groups, and
-//! ends the period of deleted topics.
+//! Drives the bucket's grace period (`dohle_tiered_logic::grace`): saves the offsets of a deleted topic's groups, and ends the period of deleted topics.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::backup::requests::{BackupRequest, BackupRequests, Pause};
-use crate::coverage::Unrecorded;
+use crate::kept::periods;
 use crate::options::TieredOptions;
 use crate::store::Store;
 use crate::uploader::{self, Uploader};
 use dohle_base::config::ConfigOverrides;
 use dohle_base::config::topic::resolve;
-use dohle_base::types::{NodeId, Offset, PartitionId, TimestampMs, TopicId};
-use dohle_controller::deleted_topics::{Coverage, DeletedTopic, GracePeriod, is_restorable};
-use dohle_controller::lineage::Lineage;
+use dohle_base::types::{Offset, PartitionId, TimestampMs, TopicId};
+use dohle_controller::deleted_topics::{Coverage, DeletedTopic, GracePeriod};
+use dohle_controller::kept_topics::KeptTopic;
 use dohle_controller::records::services::OpaqueRecord;
 use dohle_controller::tiers::{TierChange, cluster_directory};
 use dohle_controller::{MetadataDelta, MetadataImage, TopicDelta};
-use dohle_node::hooks::{DeletionHook, PlannedTrim};
-use dohle_node::{Node, peer_requests};
+use dohle_node::Node;
 use dohle_service::records::replace;
 use dohle_tiered_logic::backup::list_all;
 use dohle_tiered_logic::grace::{Grace, Graces, Purged, StaleBackup, UnsavedTrim, note_expiry};
@@ -33,10 +29,6 @@ use dohle_tiered_logic::topic_restore::checks::GroupOffsets;
 use dohle_tiered_logic::topic_restore::starting_point::LastTrim;
 use dohle_tiered_logic::{TierError, TierHead, TierKey, sealed};
 
-/// Half of the default request timeout of Kafka's clients.
-const MAX_WAIT: Duration = Duration::from_secs(15);
-/// The time that the controller gets for a deletion, before producers are accepted again.
-const DELETION_TIME: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The deletion time of a topic whose grace period an operator has ended.
 pub(crate) const PURGED: TimestampMs = TimestampMs(0);
@@ -44,7 +36,11 @@ pub(crate) const PURGED: TimestampMs = TimestampMs(0);
 /// This broker's own option. Without a backup, it has no effect.
 pub(crate) fn own_period(node: &Node) -> Option<GracePeriod> {
     let config = node.config();
-    let ms = TieredOptions::of(&config).remote_log_backup_grace_ms;
+    let options = TieredOptions::of(&config);
+    // The replicas do not have a topic's tiered records.
+    let ms = options
+        .remote_log_backup_grace_ms
+        .max(options.log_deletion_grace_ms);
     let has_backup =
         config.remote_log_storage_system_enable && config.remote_log_backup_interval_ms >= 0;
     (ms > 0 && has_backup).then(|| GracePeriod {
@@ -56,10 +52,7 @@ pub(crate) fn own_period(node: &Node) -> Option<GracePeriod> {
 }
 
 pub(crate) fn period_ms(node: &Node) -> i64 {
-    let periods = [
-        own_period(node),
-        GracePeriod::longest(&node.metadata(), false),
-    ];
+    let periods = [own_period(node), GracePeriod::longest(&node.metadata())];
     periods
         .into_iter()
         .flatten()
@@ -99,10 +92,11 @@ pub(crate) fn of_all(node: &Node, image: &MetadataImage) -> Graces {
 
 /// The deleted topics of this cluster that are in their grace period.
 pub(crate) fn deleted_topics(node: &Node, image: &MetadataImage) -> Vec<(TopicId, DeletedTopic)> {
-    let (since, cluster) = (kept_since(node), cluster_directory(image));
+    let (rule, cluster) = (periods::of_bucket(node, image), cluster_directory(image));
     let is_kept = |deleted: &DeletedTopic| {
-        let is_recent = since.is_some_and(|since| deleted.time.is_none_or(|time| time > since));
-        is_recent && deleted.cluster == cluster
+        deleted.time != Some(PURGED)
+            && rule.keeps(deleted.period_ms.unwrap_or(0), deleted.time)
+            && deleted.cluster == cluster
     };
     let all = image.service_records::<DeletedTopic>();
     all.filter(|(_, deleted)| is_kept(deleted)).collect()
@@ -112,122 +106,6 @@ pub(crate) fn deleted_topics(node: &Node, image: &MetadataImage) -> Vec<(TopicId
 /// has no `DeletedTopic` record either.
 pub(crate) fn may_purge(image: &MetadataImage, topic: TopicId) -> bool {
     image.topic_by_id(topic).is_none() && !image.has_service_record::<DeletedTopic>(&topic)
-}
-
-/// Backs up the newest records before they are deleted.
-pub(crate) struct FinalBackup(pub(crate) Arc<BackupRequests>, pub(crate) Arc<Unrecorded>);
-
-/// The leaders of those topics that have a grace period.
-fn leaders(node: &Node, topics: &[TopicId]) -> BTreeSet<NodeId> {
-    let (image, config, mut leaders) = (node.metadata(), node.config(), BTreeSet::new());
-    let topics = topics.iter().take_while(|_| period_ms(node) > 0);
-    for topic in topics.filter_map(|id| image.topic_by_id(*id)) {
-        if is_restorable(&image, &config, topic) {
-            leaders.extend(topic.partitions().map(|(_, state)| state.leader));
-        }
-    }
-    leaders
-}
-
-/// A restore closes the topic that it replaces by itself, and opens it at once if it fails.
-fn pause(node: &Node, topics: &[TopicId], time: Duration) -> Pause {
-    let image = node.metadata();
-    let restores = image.service_records::<Restore>().map(|(_, own)| own);
-    let running = restores.filter(|restore| !restore.has_ended());
-    let replaced: BTreeSet<_> = running.filter_map(|restore| restore.replaces).collect();
-    let deleted = topics.iter().filter(|id| !replaced.contains(id));
-    Pause {
-        topic_ids: deleted.map(TopicId::to_string).collect(),
-        ms: i64::try_from(time.as_millis()).unwrap_or(0),
-    }
-}
-
-fn warn_unless(is_complete: bool) {
-    if !is_complete {
-        dohle_base::warn!(
-            "deleting records without a current backup; the newest ones cannot be restored"
-        );
-    }
-}
-
-/// Records a failure for the preview, and forgets that of an earlier attempt.
-async fn note_outcome(node: &Node, topics: &[TopicId], is_complete: bool) {
-    let (image, stale) = (node.metadata(), (!is_complete).then_some(StaleBackup {}));
-    for id in topics {
-        if image.has_service_record::<StaleBackup>(id) == is_complete
-            && let Err(error) = replace(node, &image, id, stale.as_ref()).await
-        {
-            dohle_base::debug!(%error, "failed to record the outcome of the last backup");
-        }
-    }
-}
-
-impl DeletionHook for FinalBackup {
-    fn before_deletion<'a>(
-        &'a self,
-        node: &'a Node,
-        topics: &'a [TopicId],
-        limit: Duration,
-    ) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            // The option or the topic's configs may have changed a moment ago.
-            let published = async { tokio::join!(publish_period(node), self.1.record(node, None)) };
-            let _ = timeout(limit.min(MAX_WAIT) / 2, published).await;
-            let request = BackupRequest {
-                runs_round: true,
-                pause: Some(pause(node, topics, limit.min(MAX_WAIT) + DELETION_TIME)),
-            };
-            let mut rounds = Vec::new();
-            for leader in leaders(node, topics) {
-                rounds.push(peer_requests::send(node, leader, &request));
-            }
-            let responses = timeout(limit.min(MAX_WAIT) * 7 / 8, join_all(rounds)).await;
-            let is_complete = responses
-                .is_ok_and(|all| all.into_iter().all(|one| one.is_ok_and(|one| one.value)));
-            warn_unless(is_complete);
-            let _ = timeout(
-                limit.min(MAX_WAIT) / 8,
-                note_outcome(node, topics, is_complete),
-            )
-            .await;
-        })
-    }
-
-    fn before_trim<'a>(
-        &'a self,
-        node: &'a Node,
-        trims: &'a [PlannedTrim],
-        limit: Duration,
-    ) -> BoxFuture<'a, ()> {
-        Box::pin(async move {
-            let mut topics = Vec::from_iter(trims.iter().map(|((topic, _), _)| *topic));
-            topics.dedup();
-            topics.retain(|topic| !leaders(node, &[*topic]).is_empty());
-            if topics.is_empty() {
-                return;
-            }
-            let (limit, image, time) = (limit.min(MAX_WAIT), &node.metadata(), node.now());
-            let mut notes = Vec::new();
-            for (key, offsets) in trims.iter().filter(|(key, _)| topics.contains(&key.0)) {
-                let previous = image.service_record::<LastTrim>(key).ok().flatten();
-                let trim = LastTrim::after(previous, time, offsets.clone());
-                notes.push(async move { replace(node, image, key, Some(&trim)).await });
-            }
-            // Without its note, a restore brings back earlier deletions too, and says so.
-            let noted = timeout(limit * 7 / 8, join_all(notes));
-            let (saved, _) = tokio::join!(timeout(limit * 7 / 8, self.0.run_round()), noted);
-            let is_complete = saved == Ok(true);
-            warn_unless(is_complete);
-            let note = async {
-                for id in topics.iter().filter(|_| !is_complete) {
-                    // The restore then only lacks its warning.
-                    let _ =
-                        replace(node, &node.metadata(), id, Some(&UnsavedTrim(node.now()))).await;
-                }
-            };
-            let _ = timeout(limit / 8, note).await;
-        })
-    }
 }
 
 fn offsets_directory(cluster: &str, topic: TopicId) -> String {
@@ -347,7 +225,6 @@ pub(crate) async fn maintain(
     remove_orphans::<StaleBackup>(node, &image).await?;
     remove_orphans::<UnsavedTrim>(node, &image).await?;
     remove_orphans::<Coverage>(node, &image).await?;
-    remove_orphans::<Lineage>(node, &image).await?;
     remove_orphans::<Purged>(node, &image).await
 }
 
@@ -371,13 +248,14 @@ pub(crate) async fn before_retirement(uploader: &Uploader, start: Offset) -> Res
 }
 
 /// Removes the records of topics that neither exist nor are in their grace period.
-async fn remove_orphans<R: OpaqueRecord<Key = TopicId> + Send + Sync>(
+pub(crate) async fn remove_orphans<R: OpaqueRecord<Key = TopicId> + Send + Sync>(
     node: &Node,
     image: &MetadataImage,
 ) -> Result<(), String> {
     // A restore writes the lineage before it creates the topic.
     let is_coming = |id: &TopicId| Restore::of(image, *id).is_some_and(|own| !own.has_ended());
-    let is_gone = |id: &TopicId| may_purge(image, *id) && !is_coming(id);
+    let is_gone =
+        |id: &TopicId| may_purge(image, *id) && !KeptTopic::exists(image, *id) && !is_coming(id);
     let orphans: Vec<TopicId> = image.service_keys::<R>().filter(is_gone).collect();
     for id in orphans {
         let removed = replace::<R>(node, image, &id, None).await;

@@ -11,6 +11,7 @@ mod chunks;
 mod coverage;
 mod findings;
 mod grace;
+mod kept;
 mod limiter;
 mod location;
 mod memory;
@@ -32,7 +33,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 
 use self::agenda::Wakeup;
 use self::backup::requests::BackupRequests;
@@ -49,6 +50,7 @@ use self::topic_restore::{MissingSchemas, Restores};
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::Samples;
 use dohle_bucket::Bucket;
+use dohle_controller::kept_topics::{KeptTopic, Trims};
 use dohle_controller::{MetadataDelta, MetadataImage};
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
@@ -124,10 +126,9 @@ impl Service for TieredStorage {
         hooks.on_query(RestoreQueries(Arc::clone(&self.restores)));
         hooks.on_peer_request(Arc::clone(&self.backup_requests));
         hooks.on_peer_request(Arc::new(TopicLookup));
-        hooks.before_deletion(Arc::new(grace::FinalBackup(
-            Arc::clone(&self.backup_requests),
-            Arc::clone(&self.restores.unrecorded),
-        )));
+        hooks.on_peer_request(Arc::new(kept::requests::KeptHandler));
+        let unrecorded = Arc::clone(&self.restores.unrecorded);
+        hooks.before_deletion(Arc::new(kept::periods::BeforeDeletion(unrecorded)));
     }
 
     fn routes(&self, _: &HttpState) -> Routes {
@@ -142,6 +143,10 @@ impl Service for TieredStorage {
         self.wakeup.on_metadata(image, delta);
         self.ownership.on_metadata(image);
         self.restores.on_metadata(image, delta);
+        let mut deletions = delta.service_records::<KeptTopic>();
+        if deletions.next().is_some() || delta.service_records::<Trims>().next().is_some() {
+            self.backup_requests.on_deletion();
+        }
     }
 
     fn start(&self, context: &Context) -> io::Result<Stop> {
@@ -156,6 +161,7 @@ impl Service for TieredStorage {
         let Some(bucket) = bucket else {
             tokio::spawn(tasks.until_shutdown("tiered-storage", supervisor.run()));
             ownership.start_without_tiers(context);
+            self.restores.start(context, None, &Handle::current());
             return Ok(Stop::threads(move || ownership.stop()));
         };
         let cache_dir = TieredOptions::of(&context.node.config()).remote_log_cache_dir;
@@ -178,8 +184,8 @@ impl Service for TieredStorage {
         context.serve_remote_reads(Arc::<Reader>::clone(reader));
         supervisor.reader = Some(Arc::clone(reader));
         runtime.spawn(tasks.until_shutdown("tiered-storage", supervisor.run()));
-        self.restores
-            .start(&context.node, &reader.store, runtime.handle());
+        let store = Some(Arc::clone(&reader.store));
+        self.restores.start(context, store, runtime.handle());
         self.backup_requests.has_store.store(true, Relaxed);
         if let Some(backup) = Backup::new(
             &context.node,

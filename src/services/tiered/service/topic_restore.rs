@@ -3,8 +3,10 @@
 pub mod api;
 mod backup_plan;
 pub(crate) mod brokers;
+mod files;
 mod form_terms;
 mod groups;
+pub(crate) mod loader;
 pub(crate) mod pages;
 mod preview;
 mod replacement;
@@ -24,22 +26,29 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
+pub(crate) use self::sources::overrides;
 use crate::coverage::{MAX_SKEW_MS, Unrecorded};
-use crate::grace;
+use crate::kept::periods;
 use crate::limiter::Limiter;
 use crate::restore::staging::BackupReader;
 use crate::store::Store;
+use crate::{grace, kept};
 use dohle_base::types::{TimestampMs, TopicId};
 use dohle_controller::deleted_topics::{Coverage, DeletedTopic};
+use dohle_controller::kept_topics::{DeletionPeriod, KeptTopic, Trims};
 use dohle_controller::lineage::Lineage;
+use dohle_controller::records::ConfigResourceType;
 use dohle_controller::topic_restore::ClosedTopic;
 use dohle_controller::{MetadataDelta, MetadataImage};
+use dohle_host::task::spawn_blocking;
 use dohle_node::Node;
+use dohle_service::Context;
 use dohle_service::records::replace;
 use dohle_tiered_logic::grace::{Purged, StaleBackup, UnsavedTrim};
 use dohle_tiered_logic::topic_restore::notes::Note;
 use dohle_tiered_logic::topic_restore::starting_point::LastTrim;
 use dohle_tiered_logic::topic_restore::{Activity, Part, Restore, Task, wrongly_closed};
+use dohle_tiered_logic::{ErrorKind, TierError};
 
 /// The tasks of one broker. Memory limits the number of those that transfer records.
 const MAX_TASKS: usize = 32;
@@ -65,16 +74,19 @@ pub type MissingSchemas = Box<
 /// The state that exists before the service starts.
 #[derive(Default)]
 pub(crate) struct Restores {
-    /// Empty on a broker without an object store.
     running: OnceLock<Weak<Restorer>>,
     changed: Notify,
+    /// Signals a change of the options, or of a node's published options.
+    options_changed: Notify,
+    /// The image that the partitions are applying. The node publishes it later.
+    latest: Mutex<Option<Arc<MetadataImage>>>,
     pub(crate) unrecorded: Arc<Unrecorded>,
     pub(crate) missing_schemas: OnceLock<MissingSchemas>,
 }
 
 struct Restorer {
     node: Arc<Node>,
-    store: Arc<Store>,
+    store: Option<Arc<Store>>,
     runtime: Handle,
     shared: Arc<Restores>,
     memory: Arc<Limiter>,
@@ -100,10 +112,17 @@ impl Drop for Running {
 type Tasks = BTreeMap<(TopicId, Task), Running>;
 
 impl Restores {
-    pub(crate) fn start(self: &Arc<Self>, node: &Arc<Node>, store: &Arc<Store>, runtime: &Handle) {
+    /// Without a store, the tasks begin only once the cluster has a grace period, so that they never wake an idle broker.
+    pub(crate) fn start(
+        self: &Arc<Self>,
+        context: &Context,
+        store: Option<Arc<Store>>,
+        runtime: &Handle,
+    ) {
+        let node = &context.node;
         let restorer = Arc::new(Restorer {
             node: Arc::clone(node),
-            store: Arc::clone(store),
+            store,
             runtime: runtime.clone(),
             shared: Arc::clone(self),
             memory: Arc::default(),
@@ -111,31 +130,54 @@ impl Restores {
             readers: Mutex::default(),
         });
         self.running.get_or_init(|| Arc::downgrade(&restorer));
-        let image = node.metadata();
-        self.unrecorded
-            .on_metadata(node, &image, &MetadataDelta::whole(&image));
-        let supervisor = node.supervisor();
-        runtime
-            .spawn(supervisor.until_shutdown("topic-restores", Arc::clone(&restorer).run_tasks()));
-        runtime.spawn(supervisor.until_shutdown("topic-restore-upkeep", restorer.run_upkeep()));
+        if restorer.store.is_some() {
+            let image = node.metadata();
+            self.unrecorded
+                .on_metadata(node, &image, &MetadataDelta::whole(&image));
+        }
+        let mut shutdown = context.shutdown.clone();
+        let run = async move {
+            while !restorer.is_needed() {
+                restorer.shared.changed.notified().await;
+                sleep(MIN_PAUSE).await;
+            }
+            let own = || Arc::clone(&restorer);
+            tokio::join!(own().run_tasks(), own().run_upkeep(), own().run_reviews());
+        };
+        runtime.spawn(
+            node.supervisor()
+                .until_shutdown("topic-restores", async move {
+                    tokio::select! {
+                        () = run => {}
+                        _ = shutdown.wait_for(|stopping| *stopping) => {}
+                    }
+                }),
+        );
     }
 
     fn restorer(&self) -> Option<Arc<Restorer>> {
-        self.running.get()?.upgrade()
+        self.running
+            .get()?
+            .upgrade()
+            .filter(|restorer| restorer.is_needed())
     }
 
     pub(crate) fn before_metadata(
         &self,
         node: &Node,
-        image: &MetadataImage,
+        image: &Arc<MetadataImage>,
         delta: &MetadataDelta,
     ) {
-        if self.running.get().is_some() {
-            self.unrecorded.on_metadata(node, image, delta);
-        }
+        *self.latest.lock() = Some(Arc::clone(image));
+        let restorer = self.running.get().and_then(Weak::upgrade);
+        let Some((store, restorer)) = restorer.and_then(|own| Some((own.store.clone()?, own)))
+        else {
+            return;
+        };
+        self.unrecorded.on_metadata(node, image, delta);
         let saved = grace::offsets_to_save(node, image, delta);
-        if let Some(restorer) = self.restorer().filter(|_| !saved.is_empty()) {
-            let (node, store) = (Arc::clone(&restorer.node), Arc::clone(&restorer.store));
+        if !saved.is_empty() {
+            let node = Arc::clone(&restorer.node);
             let (saving, supervisor) = (
                 grace::save_offsets(node, store, saved),
                 restorer.node.supervisor(),
@@ -147,13 +189,77 @@ impl Restores {
     }
 
     pub(crate) fn on_metadata(&self, image: &MetadataImage, delta: &MetadataDelta) {
-        if !delta.is_empty() && image.service_keys::<Restore>().next().is_some() {
+        let mut resources = delta.configs.iter();
+        let has_options = resources.any(|resource| resource.kind == ConfigResourceType::Broker)
+            || delta.service_records::<DeletionPeriod>().next().is_some();
+        if has_options {
+            self.options_changed.notify_one();
+        }
+        if has_options || !delta.is_empty() && image.service_keys::<Restore>().next().is_some() {
             self.changed.notify_one();
         }
     }
 }
 
+/// Whether the metadata has records that the first active broker must maintain.
+fn has_records(image: &MetadataImage) -> bool {
+    image.service_keys::<Restore>().next().is_some()
+        || image.service_keys::<KeptTopic>().next().is_some()
+        || image.service_keys::<Trims>().next().is_some()
+        || image.service_keys::<Lineage>().next().is_some()
+}
+
 impl Restorer {
+    fn store(&self) -> Result<&Arc<Store>, TierError> {
+        let message = || {
+            format!(
+                "broker {} has no object store; set remote.log.storage.url on all brokers",
+                self.node.id
+            )
+        };
+        self.store
+            .as_ref()
+            .ok_or_else(|| TierError::new(ErrorKind::Local, message()))
+    }
+
+    fn is_needed(&self) -> bool {
+        let (node, image) = (&self.node, self.node.metadata());
+        self.store.is_some()
+            || periods::is_enabled(node, &image)
+            || has_records(&image)
+            || image.has_service_record::<DeletionPeriod>(&node.id)
+            || node
+                .partitions
+                .logs()
+                .stores()
+                .iter()
+                .any(|store| store.has_kept())
+    }
+
+    async fn run_reviews(self: Arc<Self>) {
+        loop {
+            let (started, own) = (Instant::now(), Arc::clone(&self));
+            let mut stores = self.node.partitions.logs().stores().iter();
+            if stores.any(|store| store.has_kept())
+                || self
+                    .node
+                    .metadata()
+                    .service_keys::<Trims>()
+                    .next()
+                    .is_some()
+            {
+                let review = move || {
+                    let latest = || own.shared.latest.lock().clone();
+                    kept::review(&own.node, || {
+                        latest().unwrap_or_else(|| own.node.metadata())
+                    });
+                };
+                spawn_blocking(review).await.unwrap_or_default();
+            }
+            sleep((10 * started.elapsed()).clamp(INTERVAL, 10 * INTERVAL)).await;
+        }
+    }
+
     async fn run_tasks(self: Arc<Self>) {
         let (mut tasks, mut reported) = (Tasks::new(), Instant::now());
         loop {
@@ -255,19 +361,19 @@ impl Restorer {
         let mut checked = TimestampMs(self.node.now().0 - UNCHECKED_MS);
         let unrecorded = &self.shared.unrecorded;
         loop {
-            grace::publish_period(&self.node).await;
+            periods::publish(&self.node).await;
             let (started, now, image) = (Instant::now(), self.node.now(), self.node.metadata());
             let has_work = grace::period_ms(&self.node) > 0
-                || image.service_keys::<Restore>().next().is_some()
+                || has_records(&image)
                 || image.service_keys::<DeletedTopic>().next().is_some()
                 || image.service_keys::<StaleBackup>().next().is_some()
                 || image.service_keys::<UnsavedTrim>().next().is_some()
                 || image.service_keys::<LastTrim>().next().is_some()
                 || image.service_keys::<Coverage>().next().is_some()
-                || image.service_keys::<Lineage>().next().is_some()
                 || image.service_keys::<Purged>().next().is_some();
             if has_work && image.is_first_active_broker(self.node.id) {
-                let covered = unrecorded.record(&self.node, Some(checked)).await;
+                let all = Some(checked).filter(|_| self.store.is_some());
+                let covered = unrecorded.record(&self.node, all).await;
                 if covered.is_ok() {
                     checked = TimestampMs(now.0 - MAX_SKEW_MS);
                 }
@@ -281,7 +387,13 @@ impl Restorer {
             }
             let pause = (10 * started.elapsed()).clamp(MIN_PAUSE, 10 * INTERVAL);
             sleep(pause).await;
-            if timeout(INTERVAL.saturating_sub(pause), unrecorded.added.notified())
+            let changed = async {
+                tokio::select! {
+                    () = unrecorded.added.notified() => {}
+                    () = self.shared.options_changed.notified() => {}
+                }
+            };
+            if timeout(INTERVAL.saturating_sub(pause), changed)
                 .await
                 .is_ok()
             {
@@ -300,11 +412,13 @@ impl Restorer {
         }
         let all = image.service_records::<Restore>();
         let (mut ended, active): (Vec<_>, Vec<_>) = all.partition(|(_, restore)| restore.is_clean);
-        let in_use = active
-            .iter()
-            .map(|(_, restore)| restore.source.id)
-            .collect();
-        let maintained = grace::maintain(node, &self.store, &in_use).await;
+        let in_use = kept::in_use(image);
+        let kept = periods::maintain(node, &in_use).await;
+        let mut maintained = kept.map_err(|error| error.to_string());
+        if let Some(store) = &self.store {
+            maintained = maintained.and(grace::maintain(node, store, &in_use).await);
+        }
+        maintained = maintained.and(grace::remove_orphans::<Lineage>(node, image).await);
         let is_active = |id: TopicId| active.iter().any(|(own, _)| *own == id);
         let parts: Vec<_> = image
             .service_keys::<Part>()

@@ -12,7 +12,7 @@ use crate::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST};
 use crate::producers::producer_recovery::STAGED_SNAPSHOT;
 use dohle_base::config::table_options::TABLES_DIR;
 use dohle_base::disk::storage::DirEntry;
-use dohle_base::types::TopicPartition;
+use dohle_base::types::{TopicId, TopicPartition};
 
 pub(crate) const DELETE_SUFFIX: &str = "-delete";
 pub(crate) const STRAY_SUFFIX: &str = "-stray";
@@ -115,7 +115,16 @@ fn is_log_folder(name: &str) -> bool {
 
 /// Kafka's name for the directory of a log that is not in use. The topic is truncated if the name would be too long for the file system.
 pub(crate) fn retired_name(log: &TopicPartition, suffix: &str) -> String {
-    let suffix = format!("-{}.{}{suffix}", log.partition, Uuid::new_v4().simple());
+    name_with(log, Uuid::new_v4(), suffix)
+}
+
+/// The name of a deleted replica that is kept. It differs from any other deleted log's only in that the UUID is the topic id.
+pub(super) fn kept_name(log: &TopicPartition, topic_id: TopicId) -> String {
+    name_with(log, topic_id.0, DELETE_SUFFIX)
+}
+
+fn name_with(log: &TopicPartition, uuid: Uuid, suffix: &str) -> String {
+    let suffix = format!("-{}.{}{suffix}", log.partition, uuid.simple());
     let room = LONGEST_NAME.saturating_sub(suffix.len());
     // Topic names are ASCII.
     let topic: String = log.topic.chars().take(room).collect();

@@ -279,7 +279,7 @@ impl ReplicaStore {
         Ok(())
     }
 
-    fn replace_manifest(&self, path: &Path, manifest: &Manifest) -> io::Result<()> {
+    pub(super) fn replace_manifest(&self, path: &Path, manifest: &Manifest) -> io::Result<()> {
         // `read_manifest` prefers this file, so it is replaced first.
         let next = path.join(NEXT_MANIFEST);
         write_atomically(&*self.storage, &next, &manifest.encode())?;

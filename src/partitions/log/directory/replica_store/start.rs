@@ -263,6 +263,7 @@ impl ReplicaStore {
             let (log, is_copy) = match folders::named(&name) {
                 Named::Log(log) => (log, false),
                 Named::Copy(log) => (log, true),
+                Named::Deleted if self.find_kept(&path, opening).map_err(at_path())? => continue,
                 Named::Deleted => {
                     deleted += 1;
                     if deleted > MAX_INLINE_DELETIONS {

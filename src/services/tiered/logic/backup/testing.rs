@@ -156,6 +156,7 @@ impl Broker {
                 Leadership {
                     reign: LeaderEpoch(self.reign),
                     view: Some(self.view(offsets)),
+                    trimmed: Vec::new(),
                 },
             )
         });

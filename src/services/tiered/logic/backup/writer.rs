@@ -8,10 +8,13 @@
 //! A manifest from before a takeover of the bucket is *inherited*. It may describe a different log history, so any later manifest replaces it and
 //! reuses none of its pieces.
 
+mod round;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 
+pub use self::round::{Leadership, Round};
 use super::catalog::Catalog;
 use super::history::{MAX_TRUNCATIONS, Truncation};
 use super::index::{self, Index, Pack, PackId, index_directory, pack_directory};
@@ -22,10 +25,9 @@ use super::{
     BackupStore, Generation, KEPT_GENERATIONS, list_all, missing, newest, partition_directory,
     purge, removals,
 };
-use crate::grace::Graces;
 use crate::objects::Objects;
 use crate::{ErrorKind, TierError, TierKey, sealed};
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, TimestampMs, TopicId};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, TimestampMs};
 
 /// The number of partitions whose objects of format 1 are read or deleted at the same time.
 const CONCURRENT_PARTITIONS: usize = 16;
@@ -46,57 +48,6 @@ pub trait Source: BackupStore {
     /// The memory for packs that are uploaded together. One pack is always allowed.
     fn max_buffered_bytes(&self) -> usize {
         usize::MAX
-    }
-}
-
-/// A partition that the backup covers and that this broker leads.
-#[derive(Debug)]
-pub struct Leadership {
-    /// The first epoch of the leadership term.
-    pub reign: LeaderEpoch,
-    /// `None` if the log is not ready.
-    pub view: Option<BackupView>,
-}
-
-/// The input of a round.
-#[derive(Debug, Default)]
-pub struct Round {
-    /// The zxid of the metadata from which `covered` and `led` are taken.
-    pub applied: u64,
-    /// The backup term of the last takeover, or 0.
-    pub first_term: u64,
-    pub now: TimestampMs,
-    /// The time by which the records of a truncation expire.
-    pub deletion_time: TimestampMs,
-    /// How long the pieces of a partition are kept after its leadership has moved, in case the leadership returns.
-    pub handover_ms: i64,
-    pub covered: BTreeSet<TopicId>,
-    pub led: BTreeMap<TierKey, Leadership>,
-    pub graces: Graces,
-}
-
-impl Round {
-    fn inherits(&self, manifest: &Manifest) -> bool {
-        manifest.generation.term < self.first_term
-    }
-
-    /// An inherited manifest has no grace period, because the takeover has saved it.
-    fn replace(&self, index: &mut Index, key: TierKey, next: &Manifest) {
-        let is_own = index
-            .manifests
-            .get(&key)
-            .is_some_and(|own| !self.inherits(own));
-        index.remove_manifest(key, next, self.graces.of(key).filter(|_| is_own));
-    }
-
-    fn supersedes(&self, newest: &Manifest, own: &Manifest) -> bool {
-        let follows_own = |truncation: &Truncation| {
-            truncation.replaced > own.generation || truncation.replaces(own)
-        };
-        let is_complete = newest.bounds.end >= own.bounds.end
-            || self.inherits(own) && !self.inherits(newest)
-            || newest.truncations.iter().any(follows_own);
-        newest.generation > own.generation && is_complete
     }
 }
 
@@ -433,6 +384,13 @@ impl Writer {
                 .iter()
                 .chain(last)
                 .max_by_key(|manifest| manifest.generation);
+            let saved_end = newest.map_or(Offset::ZERO, |newest| newest.bounds.end);
+            let unsaved = round.led.get(&key).and_then(|led| led.unsaved(saved_end));
+            if unsaved.is_some() {
+                let postponed = TierError::new(ErrorKind::NotCommitted, "deleted records go first");
+                outcome.failures.insert(key, postponed);
+            }
+            let view = unsaved.unwrap_or(view);
             let checked = newest.map_or(Ok(None), |newest| newest.check_successor(view));
             if view.log_end() == Offset::ZERO && !term.has_inherited {
                 if let Ok(Some(mut truncation)) = checked {

@@ -163,6 +163,18 @@ pub fn add_offsets(
     existing: GroupOffsets,
     seams: &[Seam],
 ) {
+    // Without an offset, a group would start at its `auto.offset.reset`.
+    for (_, commits) in planned.values_mut() {
+        for (index, seam) in (0..)
+            .map(PartitionId)
+            .zip(seams)
+            .filter(|(_, seam)| !seam.appended.is_empty())
+        {
+            commits
+                .entry(index)
+                .or_insert((seam.restored.start, String::new()));
+        }
+    }
     for (group, later) in existing.0 {
         let (outcome, commits) = planned
             .entry(group)
@@ -254,6 +266,22 @@ mod tests {
             .flatten()
             .map(|record| (record.offset, record.value));
         assert_eq!(Vec::from_iter(found), [(Offset(50), Some(&b"c"[..]))]);
+    }
+
+    #[test]
+    fn a_group_gets_an_offset_in_a_partition_that_the_merge_adds() {
+        let seam = |appended| Seam {
+            restored: Offset(0)..Offset(0),
+            markers: 0,
+            appended: Offset(0)..Offset(appended),
+            shift: 0,
+        };
+        let mut planned = BTreeMap::from([("g".to_owned(), (Outcome::Kept, Commits::new()))]);
+        add_offsets(&mut planned, GroupOffsets::default(), &[seam(0), seam(10)]);
+        assert_eq!(
+            planned["g"].1,
+            Commits::from([(PartitionId(1), (Offset(0), String::new()))])
+        );
     }
 
     #[test]

@@ -92,6 +92,23 @@ pub(super) fn piece_key(directory: &str, attempt: u64, offsets: &Range<Offset>) 
 }
 
 impl StagedLog {
+    pub fn empty(attempt: u64, start: Offset) -> Self {
+        Self {
+            attempt,
+            start,
+            base: start,
+            records_end: start,
+            end: start,
+            last_epoch: LeaderEpoch::UNKNOWN,
+            highest_producer: ProducerId::NONE,
+            bytes: 0,
+            aborted_transactions: 0,
+            schema_ids: BTreeSet::new(),
+            records_epoch: None,
+            appended: None,
+        }
+    }
+
     /// The pieces that continue a log which ends at `from`.
     pub async fn pieces(
         &self,
@@ -159,7 +176,7 @@ pub fn raise_epochs(mut batches: &mut [u8], min: LeaderEpoch) {
 }
 
 /// A batch that only occupies `offsets`, like those that compaction leaves.
-fn empty_batch(offsets: Range<Offset>, leader_epoch: LeaderEpoch) -> [u8; HEADER_BYTES] {
+pub(super) fn empty_batch(offsets: Range<Offset>, leader_epoch: LeaderEpoch) -> [u8; HEADER_BYTES] {
     let mut header = BatchHeader {
         base_offset: offsets.start,
         batch_length: (HEADER_BYTES - LOG_OVERHEAD) as i32,
@@ -222,23 +239,9 @@ pub struct Stager {
 
 impl Stager {
     pub fn new(directory: String, attempt: u64, start: Offset, gaps: Vec<Range<Offset>>) -> Self {
-        let log = StagedLog {
-            attempt,
-            start,
-            base: start,
-            records_end: start,
-            end: start,
-            last_epoch: LeaderEpoch::UNKNOWN,
-            highest_producer: ProducerId::NONE,
-            bytes: 0,
-            aborted_transactions: 0,
-            schema_ids: BTreeSet::new(),
-            records_epoch: None,
-            appended: None,
-        };
         Self {
             directory,
-            log,
+            log: StagedLog::empty(attempt, start),
             tail: LogTail::new(start),
             buffer: Vec::new(),
             gaps,

@@ -8,12 +8,16 @@ use minicbor::{Decode, Encode};
 use crate::TierKey;
 use dohle_base::cold::ColdSort;
 use dohle_base::types::{Offset, TimestampMs};
+use dohle_controller::kept_topics::Trim;
 use dohle_controller::records::services::{OpaqueRecord, ServiceRecord};
 
 /// DeleteRecords requests count as one accident if they follow each other within this time.
 const MAX_PAUSE_MS: i64 = 10_000;
 
-/// The last series of DeleteRecords requests that a partition has received in the grace period. Its leader writes this record before it deletes.
+/// The longest accident. An application that trims every few seconds would otherwise get all its records back.
+const MAX_SERIES_MS: i64 = 600_000;
+
+/// The last series of DeleteRecords requests that a partition has received in the grace period. Release 0.5 stores it instead of `Trims`.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct LastTrim {
     /// The time of the last request.
@@ -27,17 +31,22 @@ pub struct LastTrim {
 }
 
 impl LastTrim {
-    /// The record after a request that deletes `offsets`.
-    pub fn after(previous: Option<Self>, time: TimestampMs, offsets: Range<Offset>) -> Self {
-        let series = previous.filter(|previous| time.0 - previous.time.0 <= MAX_PAUSE_MS);
-        let start = series
-            .as_ref()
-            .map_or(offsets.start, |series| series.offsets.start);
-        Self {
-            time,
-            offsets: start.min(offsets.start)..offsets.end,
-            first_time: series.map(|series| series.began()),
+    pub fn of(trims: &[Trim]) -> Option<Self> {
+        let (last, earlier) = trims.split_last()?;
+        let (mut first_time, mut offsets) = (last.times.0, last.offsets.clone());
+        for trim in earlier.iter().rev() {
+            if first_time.0 - trim.times.1.0 > MAX_PAUSE_MS
+                || last.times.1.0 - trim.times.0.0 > MAX_SERIES_MS
+            {
+                break;
+            }
+            (first_time, offsets.start) = (trim.times.0, trim.offsets.start.min(offsets.start));
         }
+        Some(Self {
+            time: last.times.1,
+            offsets,
+            first_time: Some(first_time),
+        })
     }
 
     fn began(&self) -> TimestampMs {
@@ -71,9 +80,21 @@ pub struct History {
     /// The first offset of each deletion, and when the backup noticed it, which may be an interval later.
     pub deletions: Vec<(TimestampMs, Offset)>,
     pub trim: Option<LastTrim>,
+    /// The exact time and the end offset of each DeleteRecords request.
+    pub trim_ends: Vec<(TimestampMs, Offset)>,
 }
 
 impl History {
+    /// `stored` is the record of release 0.5.
+    pub fn add_trims(&mut self, trims: &[Trim], stored: Option<LastTrim>) {
+        let both = LastTrim::of(trims).into_iter().chain(stored);
+        self.trim = both.max_by_key(|trim| trim.time);
+        self.trim_ends = trims
+            .iter()
+            .map(|trim| (trim.times.1, trim.offsets.end))
+            .collect();
+    }
+
     fn deleted_since(&self, time: TimestampMs) -> Offset {
         let later = self.deletions.iter().filter(|(noticed, _)| *noticed > time);
         later.fold(self.current.start, |start, (_, first)| start.min(*first))
@@ -87,10 +108,13 @@ impl History {
                 trim.offsets.start
             }
             (StartingPoint::Latest | StartingPoint::BeforeTrim(_), _) => self.current.start,
-            (StartingPoint::Since(time), Some(trim)) if trim.time <= time => {
-                self.deleted_since(time).max(trim.offsets.end)
+            (StartingPoint::Since(time), last) => {
+                let last = last.iter().map(|trim| (trim.time, trim.offsets.end));
+                let earlier = last
+                    .chain(self.trim_ends.iter().copied())
+                    .filter(|(at, _)| *at <= time);
+                earlier.fold(self.deleted_since(time), |start, (_, end)| start.max(end))
             }
-            (StartingPoint::Since(time), _) => self.deleted_since(time),
         };
         start.max(earliest).min(self.current.start)
     }
@@ -168,6 +192,7 @@ mod tests {
                 first_time: None,
             }),
             deletions,
+            trim_ends: Vec::new(),
         }
     }
 
@@ -246,10 +271,19 @@ mod tests {
     fn trims_of_one_partition_in_a_row_are_one_accident() {
         let seconds = [1, 20, 28, 36];
         let mut repeated = history(&seconds, None);
-        for (time, first) in repeated.deletions.clone() {
-            let previous = repeated.trim.take();
-            repeated.trim = Some(LastTrim::after(previous, time, first..first.plus(100)));
-        }
+        let trims = repeated.deletions.iter().map(|(time, first)| Trim {
+            times: (*time, *time),
+            offsets: *first..first.plus(100),
+            period_ms: 0,
+            is_unsaved: false,
+        });
+        repeated.add_trims(&Vec::from_iter(trims), None);
+        let mut noticed_late = repeated.clone();
+        noticed_late.deletions = vec![(TimestampMs(99_000), Offset(0))];
+        assert_eq!(
+            noticed_late.start(StartingPoint::Since(TimestampMs(25_000))),
+            Offset(200)
+        );
         let partitions = [repeated, history(&[15], Some(0)), history(&[2], Some(0))];
         assert_eq!(starts(&partitions, Accident::default()), [100, 0, 100]);
     }

@@ -45,6 +45,7 @@ fn restore_of(old: TopicId, definition: TopicDefinition) -> Restore {
         is_clean: false,
         merges: false,
         data_ends: Vec::new(),
+        reads_files: false,
     }
 }
 
@@ -77,6 +78,7 @@ fn the_old_topic_outlives_every_copy_and_comparison() {
                     expiring_bytes: 0,
                     moves_positions: false,
                     discarded: 0,
+                    files: None,
                 };
                 vec![Part::to_record(&(ID, index), Some(&part))]
             };

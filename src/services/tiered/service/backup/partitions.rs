@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -10,29 +11,37 @@ use tokio::sync::oneshot;
 
 use super::Backup;
 use super::status::{PartitionStatus, describe_loss};
-use crate::store::Store;
+use crate::kept::requests;
+use crate::store::{Store, blocking};
 use crate::uploader::Uploader;
 use crate::{grace, memory};
 use dohle_base::types::{LeaderEpoch, NodeId, Offset};
 use dohle_controller::MetadataImage;
 use dohle_controller::deleted_topics::DeletedTopic;
 use dohle_controller::tiers::cluster_directory;
+use dohle_node::Node;
 use dohle_partition_driver::partition::backup::BackupPin;
 use dohle_tiered_logic::backup::health::Health;
 use dohle_tiered_logic::backup::writer::{Leadership, Outcome, Round, Source, Writer};
 use dohle_tiered_logic::backup::{self, BackupStore};
 use dohle_tiered_logic::objects::Objects;
+use dohle_tiered_logic::topic_restore::files::Origin;
 use dohle_tiered_logic::{ErrorKind, TierError, TierKey};
 
 /// A round may take one backup interval, or this long if the interval is shorter.
 const MIN_ROUND_TIME: Duration = Duration::from_secs(10);
+/// The pause between rounds while a request or a deletion waits for one.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const PUBLICATION_DELAY: Duration = Duration::from_millis(50);
 /// Long enough for a restart and the next election of preferred leaders, with the default options.
 const HANDOVER_INTERVALS: i64 = 3;
 
 /// The store and the local logs during one round.
 pub(super) struct RoundSource {
+    node: Arc<Node>,
     store: Arc<Store>,
     logs: HashMap<TierKey, Uploader>,
+    deleted: HashMap<TierKey, Origin>,
     pins: HashMap<TierKey, BackupPin>,
     started: Instant,
     limit: Duration,
@@ -45,7 +54,15 @@ impl RoundSource {
             let (view, pin) = log.partition.pin_for_backup(round.now).unzip();
             self.pins.extend(pin.map(|pin| (*key, pin)));
             let reign = log.leader_epoch;
-            round.led.insert(*key, Leadership { reign, view });
+            let trimmed = Vec::new();
+            round.led.insert(
+                *key,
+                Leadership {
+                    reign,
+                    view,
+                    trimmed,
+                },
+            );
         }
     }
 }
@@ -88,7 +105,21 @@ impl BackupStore for RoundSource {
 impl Source for RoundSource {
     async fn read(&self, key: TierKey, offset: Offset) -> Result<Vec<u8>, TierError> {
         let replaced = || TierError::new(ErrorKind::NotCommitted, "the leader has changed");
+        if let Some(origin) = self.deleted.get(&key) {
+            let read = requests::read(&self.node, origin, key.1, offset).await;
+            return Ok(read
+                .map_err(|error| TierError::new(ErrorKind::Local, error))?
+                .1
+                .into());
+        }
         let uploader = self.logs.get(&key).ok_or_else(replaced)?;
+        if offset < uploader.partition.offsets().log_start {
+            let node = Arc::clone(&self.node);
+            let kept = blocking(move || Ok(requests::read_local(&node, key, None, offset).ok()));
+            if let Some((_, batches)) = kept.await? {
+                return Ok(batches.into());
+            }
+        }
         let data = uploader.read_batches(offset).await?;
         let is_valid = self.pins.get(&key).is_some_and(BackupPin::is_valid);
         is_valid.then_some(data).ok_or_else(replaced)
@@ -141,8 +172,10 @@ impl Backup {
             graces: grace::of_all(&self.node, image),
         };
         let source = RoundSource {
+            node: Arc::clone(&self.node),
             store: Arc::clone(&self.store),
             logs: HashMap::new(),
+            deleted: HashMap::new(),
             pins: HashMap::new(),
             started: Instant::now(),
             limit: self.period.max(MIN_ROUND_TIME),
@@ -156,11 +189,16 @@ impl Backup {
         let mut surveyed: Option<Arc<MetadataImage>> = None;
         // A postponed round has not failed, so its waiters wait for the next one.
         let mut postponed: Vec<oneshot::Sender<()>> = Vec::new();
+        let mut has_unsaved = false;
         loop {
             postponed.retain(|waiter| !waiter.is_closed());
             tokio::select! {
                 _ = self.next_image() => {}
+                () = tokio::time::sleep(RETRY_INTERVAL), if has_unsaved || !postponed.is_empty() => {}
                 () = self.requests.arrived.notified() => {}
+            }
+            if self.requests.has_deletion.swap(false, Relaxed) {
+                tokio::time::sleep(PUBLICATION_DELAY).await;
             }
             let (mut waiters, image) = (self.requests.take(), self.node.metadata());
             let new_waiters = waiters.len();
@@ -169,7 +207,9 @@ impl Backup {
                 postponed = waiters;
                 continue;
             }
-            saved_at = saved_at.filter(|_| waiters.is_empty());
+            let mut unsaved = self.unsaved(&image);
+            has_unsaved = !unsaved.is_empty();
+            saved_at = saved_at.filter(|_| waiters.is_empty() && !has_unsaved);
             let is_unchanged = surveyed.take().is_some_and(|before| {
                 before.shows_the_same_as(&image) && before.configs.ptr_eq(&image.configs)
             });
@@ -220,12 +260,17 @@ impl Backup {
                 surveyed = terms.values().all(|term| term.is_saved).then_some(image);
                 continue;
             }
+            source.deleted = self.add_deleted(&mut unsaved, &mut round).await;
             source.pin_logs(&mut round);
+            self.add_trimmed(&unsaved, &source.logs, &mut round).await;
             let cluster = cluster_directory(&image);
             let current = writer.get_or_insert_with(|| Writer::new(&cluster, self.node.id));
             saved_at = match current.run(&source, &round).await {
                 Ok(outcome) => {
                     self.on_outcome(&image, &round, &outcome, &mut terms);
+                    if let Err(error) = self.release(&unsaved, &round, &outcome).await {
+                        dohle_base::debug!(%error, "failed to release the files of saved deletions; retrying");
+                    }
                     if outcome.failures.is_empty() {
                         // A waiter may have timed out.
                         waiters

@@ -2,22 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Instant, timeout_at};
 
-use dohle_base::types::TopicId;
-use dohle_host::monotonic_clock;
 use dohle_node::Node;
 use dohle_node::peer_requests::{PeerHandler, PeerRequest, PeerResponse};
-use dohle_partition_logic::admission::HandoverId;
-
-/// How long a paused partition may take to commit the records that it has accepted.
-const COMMIT_WAIT: Duration = Duration::from_secs(3);
 
 /// The response is false if the broker has no object store, or if the round has failed.
 #[derive(Serialize, Deserialize)]
@@ -28,40 +20,12 @@ pub(crate) struct BackupRequest {
     pub(crate) pause: Option<Pause>,
 }
 
-/// Topics that are about to be deleted. Their leaders reject producers with a retriable error, so that the round saves every acknowledged record.
+/// Topics that are about to be deleted. Only release 0.5 pauses their producers, because it keeps no files.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Pause {
     pub(crate) topic_ids: Vec<String>,
     /// The pause ends by itself, because the deletion may fail.
     pub(crate) ms: i64,
-}
-
-impl Pause {
-    /// Returns whether the partitions that this broker leads have committed all of their records.
-    async fn begin(&self, node: &Node) -> bool {
-        let (image, until) = (node.metadata(), monotonic_clock().plus_ms(self.ms));
-        let (id, mut paused) = (HandoverId(rand::random()), Vec::new());
-        for topic in self.topic_ids.iter().flat_map(|id| id.parse::<TopicId>()) {
-            let partitions = image.topic_by_id(topic).into_iter();
-            for (index, _) in partitions.flat_map(|topic| topic.partitions()) {
-                if let Ok(partition) = node.partitions.by_id(topic, index)
-                    && let Ok(term) = partition.reign()
-                {
-                    paused.push((partition.pause_appends(term, id, until), partition));
-                }
-            }
-        }
-        let (deadline, mut is_committed) = (Instant::now() + COMMIT_WAIT, true);
-        for (commit, partition) in paused {
-            if let Some(commit) = commit {
-                // The offsets show the outcome.
-                let _ = timeout_at(deadline, commit).await;
-            }
-            let offsets = partition.offsets();
-            is_committed &= offsets.high_watermark >= offsets.log_end;
-        }
-        is_committed
-    }
 }
 
 impl PeerRequest for BackupRequest {
@@ -73,6 +37,8 @@ impl PeerRequest for BackupRequest {
 pub(crate) struct BackupRequests {
     pub(crate) has_store: AtomicBool,
     pub(super) has_writer: AtomicBool,
+    /// The node publishes the image with the deletion shortly after this is set.
+    pub(super) has_deletion: AtomicBool,
     pub(super) arrived: Notify,
     waiters: Mutex<Vec<oneshot::Sender<()>>>,
 }
@@ -92,6 +58,12 @@ impl BackupRequests {
         receiver.await.is_ok()
     }
 
+    /// Starts a round soon, because a deletion may have left records that the backup lacks.
+    pub(crate) fn on_deletion(&self) {
+        self.has_deletion.store(true, Relaxed);
+        self.arrived.notify_one();
+    }
+
     /// A waiter that is dropped sees a failure.
     pub(super) fn take(&self) -> Vec<oneshot::Sender<()>> {
         std::mem::take(&mut self.waiters.lock())
@@ -103,17 +75,13 @@ impl PeerHandler for BackupRequests {
 
     fn handle(
         self: Arc<Self>,
-        node: Arc<Node>,
+        _: Arc<Node>,
         request: BackupRequest,
     ) -> BoxFuture<'static, PeerResponse<bool>> {
         Box::pin(async move {
-            let is_committed = match &request.pause {
-                Some(pause) => pause.begin(&node).await,
-                None => true,
-            };
             let is_done =
                 self.has_store.load(Relaxed) && (!request.runs_round || self.run_round().await);
-            (is_committed && is_done).into()
+            is_done.into()
         })
     }
 }

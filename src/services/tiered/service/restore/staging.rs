@@ -31,7 +31,7 @@ use dohle_tiered_logic::topic_restore::merge::Appending;
 use dohle_tiered_logic::topic_restore::staged::{
     PREFIX, Stager, add_schema_ids, batches_before, bytes_before,
 };
-use dohle_tiered_logic::topic_restore::{Part, Phase, Restore, Source};
+use dohle_tiered_logic::topic_restore::{Part, Restore, Source};
 use dohle_tiered_logic::{ErrorKind, ObjectId, TierError, TierHead, sealed};
 
 /// The partitions that start within this time share one catalog.
@@ -475,13 +475,9 @@ impl Staging<'_> {
             format!("it ends at offset {}, because the later records belong to a log that an unclean election has replaced", staged.records_end)
         }));
         Ok(Some(Part {
-            log: staged,
-            head: None,
             notes,
-            completed: Phase::Copying,
             expiring_bytes,
-            moves_positions: false,
-            discarded: 0,
+            ..Part::new(staged)
         }))
     }
 

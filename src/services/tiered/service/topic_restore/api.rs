@@ -11,9 +11,9 @@ use dohle_node::peer_requests::PeerRequest;
 use dohle_protocol::messages::DescribeClusterRequest;
 
 pub const STALE_BACKUP: &str =
-    "the last backup before the deletion failed, so the newest records may be missing";
+    "the backup could not be completed after the deletion, so the newest records may be missing";
 
-pub const PURGE_NOTE: &str = "The records leave the bucket within two backup intervals. Those that share a segment with remaining records stay until that segment is deleted. A log that an unclean election has replaced stays for seven days, and a backup that a takeover has saved stays until you delete it.";
+pub const PURGE_NOTE: &str = "The brokers delete the files that they have kept within seconds. The records leave the bucket within two backup intervals. Those that share a segment with remaining records stay until that segment is deleted. A log that an unclean election has replaced stays for seven days, and a backup that a takeover has saved stays until you delete it.";
 
 /// What an operator wants to restore, and how.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -87,7 +87,7 @@ pub enum Reply {
     Status(Vec<Status>),
     /// The number of deleted topics.
     Purged(usize),
-    /// With the flag, the last backup has failed.
+    /// With the flag, the backup lacks the last records.
     Remaining(Option<(i64, bool)>),
 }
 
@@ -165,6 +165,9 @@ pub struct Preview {
     /// A merge can have more than its source. 0 from release 0.4.
     #[serde(default)]
     pub partitions: usize,
+    /// The records come from the files that the replicas have kept.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reads_files: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

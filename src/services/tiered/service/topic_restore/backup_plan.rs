@@ -14,6 +14,7 @@ use dohle_base::config::{self, TopicConfig};
 use dohle_base::types::{Offset, PartitionId, TimestampMs};
 use dohle_client::log_position::show;
 use dohle_controller::deleted_topics::{Coverage, DeletedTopic};
+use dohle_controller::kept_topics::Trims;
 use dohle_controller::lineage::Lineage;
 use dohle_controller::tiers::cluster_directory;
 use dohle_tiered_logic::TierError;
@@ -55,7 +56,7 @@ impl PlannedLog {
             history: History {
                 current: log.current.log_start..log.current.end(),
                 deletions: log.deletions,
-                trim: None,
+                ..History::default()
             },
             warnings: log.current.warnings,
             gaps: log.gaps,
@@ -88,7 +89,7 @@ fn damage_and_gaps(logs: &[PlannedLog]) -> (Vec<String>, Vec<String>) {
 }
 
 /// Says which deleted records come back, and which do not.
-fn describe(partitions: &[History], point: StartingPoint, preview: &mut Preview) {
+pub(super) fn describe(partitions: &[History], point: StartingPoint, preview: &mut Preview) {
     let count = undeleted(partitions, point);
     preview.undeleted_offsets = Some(count);
     let which = match point {
@@ -111,7 +112,7 @@ fn describe(partitions: &[History], point: StartingPoint, preview: &mut Preview)
 
 impl Restorer {
     /// Adds this cluster's own knowledge of the deletions to `partitions`.
-    fn starting_point(
+    pub(super) fn starting_point(
         &self,
         wanted: &Wanted,
         restore: &Restore,
@@ -121,7 +122,13 @@ impl Restorer {
         let cluster = cluster_directory(&image);
         let own = Some(&image).filter(|_| source.cluster == cluster);
         for (index, history) in (0..).map(PartitionId).zip(&mut *partitions) {
-            history.trim = own.and_then(|image| image.service_record(&(source.id, index)).ok()?);
+            if let Some(image) = own {
+                let key = (source.id, index);
+                history.add_trims(
+                    &Trims::of(image, key).0,
+                    image.service_record(&key).ok().flatten(),
+                );
+            }
         }
         let coverage: Option<Coverage> =
             own.and_then(|image| image.service_record(&source.id).ok()?);
@@ -145,19 +152,17 @@ impl Restorer {
     ) -> Result<Vec<PlannedLog>, TierError> {
         let (source, now) = (&restore.source, self.node.now());
         let reader = BackupReader::open(
-            &self.store,
+            self.store()?,
             &self.memory,
             &source.cluster,
             wanted.skip_missing,
         )
         .await?;
-        let (reader, expiry) = (&reader, expiry_time(config, now));
+        let (reader, store, expiry) = (&reader, &**self.store()?, expiry_time(config, now));
         let samples = (MAX_SAMPLES / source.definition.epochs.len().max(1)).min(MAX_LOG_SAMPLES);
         let summarize = |log: WholeLog| -> BoxFuture<'_, PlannedLog> {
             Box::pin(async move {
-                let estimate = log
-                    .estimate_bytes_before(&*self.store, expiry, samples)
-                    .await;
+                let estimate = log.estimate_bytes_before(store, expiry, samples).await;
                 let too_old = [log.bytes_before(expiry), estimate];
                 let mut data_end = log.offsets().end;
                 if restore.merges {

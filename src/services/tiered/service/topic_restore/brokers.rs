@@ -138,13 +138,18 @@ pub(super) async fn open_transaction(node: &Node, topic: &str) -> Result<Option<
 }
 
 /// For a name that no topic has. The restore aborts what such a transaction has written, but its producer could write more and commit.
-pub(super) async fn transaction_obstacle(node: &Node, topic: &str) -> Option<String> {
+/// A broker that does not respond matters only if the topic `is_original`.
+pub(super) async fn transaction_obstacle(
+    node: &Node,
+    topic: &str,
+    is_original: bool,
+) -> Option<String> {
     let responses = match ask_all(node, topic, None).await {
         Ok(responses) => responses,
         Err(error) => {
-            return Some(format!(
-                "cannot look for open transactions of topic {topic}: {error}; retry"
-            ));
+            return is_original.then(|| {
+                format!("cannot look for open transactions of topic {topic}: {error}; retry")
+            });
         }
     };
     responses.iter().any(|own| own.has_open_transaction).then(|| {

@@ -58,6 +58,7 @@ mod tests {
         for source in [
             include_str!("backup_plan.rs"),
             include_str!("brokers.rs"),
+            include_str!("files.rs"),
             include_str!("groups.rs"),
             include_str!("preview.rs"),
             include_str!("replacement.rs"),

@@ -2,22 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 
 use super::Restorer;
 use crate::grace;
+use crate::kept::requests;
 use dohle_base::config::topic::resolve;
 use dohle_base::error::ErrorCode;
 use dohle_base::fairness::pool;
-use dohle_base::types::{Offset, TopicPartition};
+use dohle_base::types::{Offset, PartitionId, TopicPartition};
 use dohle_client::{Client, ClientError, Committed, ListedGroup, Reads};
-use dohle_controller::TopicImage;
+use dohle_controller::kept_topics::KeptTopic;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::tiers::cluster_directory;
 use dohle_controller::topic_image::PartitionState;
-use dohle_controller::topics::CONSUMER_OFFSETS;
+use dohle_controller::topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE};
 use dohle_node::Node;
 use dohle_tiered_logic::topic_restore::Restore;
 use dohle_tiered_logic::topic_restore::checks::{Commits, GroupOffsets, Outcome, plan_offsets};
@@ -25,12 +26,18 @@ use dohle_tiered_logic::topic_restore::merge::{Seam, add_offsets};
 use dohle_tiered_logic::topic_restore::notes::{GROUPS, Note};
 
 const CONCURRENT_LOOKUPS: usize = 16;
+/// How long a restore waits for coordinators that are loading.
+const LOAD_ATTEMPTS: usize = 25;
+const LOAD_INTERVAL: Duration = Duration::from_millis(200);
+const COORDINATOR_UNAVAILABLE: &str = "a coordinator that may keep some of them is unavailable";
 
 #[derive(Debug, Default)]
 pub(super) struct AffectedGroups {
     pub(super) planned: BTreeMap<String, (Outcome, Commits)>,
-    /// Their state belongs to a topic id, and cannot be restored.
+    /// The share groups that start anew.
     pub(super) share_groups: BTreeSet<String>,
+    /// The share groups that get their start offsets in the deleted topic back.
+    pub(super) kept_share_groups: BTreeSet<String>,
     pub(super) with_members: Vec<String>,
     /// A coordinator was unavailable when the topic was deleted.
     pub(super) is_partial: bool,
@@ -147,6 +154,99 @@ impl Restorer {
         self.node.client().map_err(|error| error.to_string())
     }
 
+    /// The offsets that the coordinators keep for a deleted topic. The outer `None` means that they keep none.
+    async fn kept_offsets(&self, restore: &Restore) -> Option<Option<[GroupOffsets; 2]>> {
+        let (source, image) = (&restore.source, self.node.metadata());
+        if source.deleted_at.is_none()
+            || source.cluster != cluster_directory(&image)
+            || !KeptTopic::exists(&image, source.id)
+        {
+            return None;
+        }
+        for _ in 0..LOAD_ATTEMPTS {
+            match requests::offsets(&self.node, source.id).await {
+                None if !lacks_coordinator(&self.node) => tokio::time::sleep(LOAD_INTERVAL).await,
+                offsets => return Some(offsets),
+            }
+        }
+        Some(None)
+    }
+
+    /// The offsets of the consumer groups in a deleted topic: those that the coordinators keep, and those that they have saved in the bucket.
+    async fn deleted_offsets(
+        &self,
+        restore: &Restore,
+        affected: &mut AffectedGroups,
+    ) -> Result<GroupOffsets, String> {
+        let (source, mut offsets, mut covered) = (&restore.source, GroupOffsets::default(), 0);
+        if let Some(store) = self.store.as_ref().filter(|_| !restore.reads_files) {
+            let saved = grace::load_offsets(store, &source.cluster, source.id).await;
+            (offsets, covered) = saved.map_err(|error| error.to_string())?;
+        }
+        let count = self
+            .node
+            .metadata()
+            .topic(CONSUMER_OFFSETS)
+            .map_or(0, |topic| topic.partition_count());
+        match self.kept_offsets(restore).await {
+            Some(Some([groups, shares])) => {
+                offsets.0.extend(groups.0);
+                affected.kept_share_groups.extend(shares.0.into_keys());
+            }
+            Some(None) if covered < count || restore.reads_files => {
+                affected.commit_problem = Some(COORDINATOR_UNAVAILABLE)
+            }
+            _ => affected.is_partial = (1..count).contains(&covered),
+        }
+        Ok(offsets)
+    }
+
+    /// Sets the start offsets that share groups had in the deleted topic, and returns the rejections.
+    pub(super) async fn restore_share_groups(
+        &self,
+        restore: &Restore,
+        logs: &[Range<Offset>],
+    ) -> Result<Vec<Note>, Note> {
+        let shares = match self.kept_offsets(restore).await {
+            Some(Some([_, shares])) => shares,
+            Some(None) if self.node.metadata().topic(SHARE_GROUP_STATE).is_some() => {
+                return Err(format!(
+                    "cannot read the share groups' offsets: {COORDINATOR_UNAVAILABLE}"
+                )
+                .into());
+            }
+            _ => return Ok(Vec::new()),
+        };
+        let (client, name, mut rejections) =
+            (self.client()?, restore.target.name.as_str(), Vec::new());
+        for (group, (_, commits)) in plan_offsets(shares, std::iter::empty(), logs) {
+            let added = (0..).map(PartitionId).zip(logs).filter(|_| restore.merges);
+            let mut starts = BTreeMap::from_iter(
+                added.map(|(index, log)| (TopicPartition::new(name, index.0), log.start.0)),
+            );
+            starts.extend(
+                commits
+                    .into_iter()
+                    .map(|(index, (start, _))| (TopicPartition::new(name, index.0), start.0)),
+            );
+            let Err(error) = client.set_share_offsets(&group, &starts).await else {
+                continue;
+            };
+            let text = format!(
+                "the start offsets of share {GROUPS} were not restored: {}",
+                cause(&error)
+            );
+            match error.code().is_some() && !error.is_retriable() {
+                true => rejections.push(Note::about(
+                    &[group],
+                    format!("{text}. Stop its consumers, and reset its offsets"),
+                )),
+                false => return Err(Note::about(&[group], text)),
+            }
+        }
+        Ok(rejections)
+    }
+
     /// `logs` are the offsets of the restored records. Only a merge uses `seams`.
     pub(super) async fn affected_groups(
         &self,
@@ -160,13 +260,7 @@ impl Restorer {
         let (source, topic) = (&restore.source, restore.target.name.as_str());
         let (mut original, mut affected) = (GroupOffsets::default(), AffectedGroups::default());
         if source.deleted_at.is_some() {
-            let saved = grace::load_offsets(&self.store, &source.cluster, source.id).await;
-            let covered;
-            (original, covered) = saved.map_err(|error| error.to_string())?;
-            let image = self.node.metadata();
-            let is_partial =
-                |offsets: &Arc<TopicImage>| (1..offsets.partition_count()).contains(&covered);
-            affected.is_partial = image.topic(CONSUMER_OFFSETS).is_some_and(is_partial);
+            original = self.deleted_offsets(restore, &mut affected).await?;
         }
         let failed =
             |error: ClientError| format!("cannot read the groups' offsets: {}", cause(&error));
@@ -185,9 +279,13 @@ impl Restorer {
                 affected.with_members.push(found.group.clone());
             }
             match found.reads {
-                Reads::Records => affected
-                    .share_groups
-                    .extend(found.is_assigned.then_some(found.group)),
+                Reads::Records => {
+                    let is_running =
+                        found.has_members && affected.kept_share_groups.remove(&found.group);
+                    affected
+                        .share_groups
+                        .extend((is_running || found.is_assigned).then_some(found.group));
+                }
                 _ if found.commits.is_empty() => {}
                 _ if is_same_log => original.0.extend([(found.group, found.commits)]),
                 _ if restore.merges => merged.0.extend([(found.group, found.commits)]),
@@ -203,6 +301,7 @@ impl Restorer {
             restore.replaces.is_some() && (lacked_coordinator || lacks_coordinator(&self.node));
         affected.commit_problem = commit_problem(&self.node)
             .filter(|_| !affected.planned.is_empty())
+            .or(affected.commit_problem)
             .or(is_incomplete.then_some("a partition of __consumer_offsets has no leader"));
         Ok(affected)
     }

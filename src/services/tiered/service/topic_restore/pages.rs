@@ -111,7 +111,7 @@ async fn list(
         if restores.restorer().is_none() {
             return Ok(empty(
                 "This cluster has no backup.",
-                "With tiered storage, the bucket has a backup of all tiered and compacted topics.",
+                "With tiered storage, the bucket has a backup of all tiered and compacted topics. With log.deletion.grace.ms, the brokers keep deleted topics.",
             ));
         }
         let Reply::Status(statuses) = send(&restores, &*viewer, Request::Status).await? else {
@@ -185,7 +185,7 @@ fn topic_table(viewer: &dyn Viewer, topics: &[Restorable], cluster: &str) -> Mar
     if topics.is_empty() {
         return empty(
             "The backup has no topics.",
-            "It has the records of tiered and compacted topics.",
+            "It has the records of tiered and compacted topics, and the deletions that are in their grace period.",
         );
     }
     html! { div.wide.scroll { table {
@@ -286,7 +286,11 @@ impl TieredStorage {
                     (tile("size", &bytes(preview.source.bytes), Tone::Plain, ""))
                     (tile("disk space per replica", &bytes(preview.local_bytes), Tone::Plain, ""))
                 }
-                p { "The backup last changed at " (time(preview.source.backup_time)) "." }
+                @if preview.reads_files {
+                    p { "The records come from the files that the brokers have kept." }
+                } @else {
+                    p { "The backup last changed at " (time(preview.source.backup_time)) "." }
+                }
                 p { @for (key, value) in &preview.configs { code { (key) "=" (value) } " " } }
                 @for (group, outcome) in preview.groups.iter().take(MAX_ROWS) { p { "Group " (group) " " (outcome) "." } }
                 @for text in &preview.warnings { (warning(&in_form_terms(text))) }

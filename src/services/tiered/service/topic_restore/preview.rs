@@ -13,7 +13,7 @@ use super::brokers::{self, STORED_POSITIONS};
 use super::sources::overrides;
 use crate::backup::requests::BackupRequest;
 use dohle_base::config::{self, TopicConfig};
-use dohle_base::internal_topics::METADATA_TOPIC;
+use dohle_base::internal_topics::{METADATA_TOPIC, SCHEMAS};
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicPartition, random_uuid};
 use dohle_client::{FoundOffsets, When};
 use dohle_controller::lineage::Lineage;
@@ -202,6 +202,7 @@ fn merge_obstacle(
     restore: &Restore,
     old: &TopicImage,
     extends_copy: bool,
+    has_records: bool,
 ) -> Option<String> {
     if Lineage::of(image, old.id)
         .ancestor(restore.source.id)
@@ -210,6 +211,11 @@ fn merge_obstacle(
         return Some(format!(
             "topic {} was restored from this backup, so a merge would add its records a second time",
             old.name
+        ));
+    }
+    if restore.target.name == SCHEMAS && has_records {
+        return Some(format!(
+            "the registry has issued schema ids since topic {SCHEMAS} was deleted, and a merge would give one id two schemas. Export the new schemas, replace the topic with --replace --discard-records, and register them again"
         ));
     }
     (!extends_copy)
@@ -352,6 +358,7 @@ impl Restorer {
             min_epoch: None,
             merges: false,
             data_ends: Vec::new(),
+            reads_files: false,
         };
         if !restore.replaces_original(&cluster_directory(image)) {
             restore.min_epoch = existing.map(|old| epoch_after(old));
@@ -378,24 +385,32 @@ impl Restorer {
         let source = sources.find(wanted, merged)?;
         let is_live = source.cluster == cluster_directory(&image) && source.deleted_at.is_none();
         let mut restore = self.new_restore(&image, wanted, source)?;
-        self.store
-            .permit()
-            .await
-            .map_err(|error| error.to_string())?;
         let mut preview = Preview {
             name: wanted.name.clone(),
             replicas: restore.target.replicas,
             partitions: restore.target.epochs.len(),
             replaces: restore.replaces.map(|id| id.to_string()),
-            warnings: Vec::from_iter(self.refresh_backup(&image, is_live).await?),
             ..Preview::default()
         };
-        self.examine_backup(wanted, visible, &mut restore, &mut preview)
-            .await?;
-        if let Some(topic) = image
-            .topic_by_id(restore.source.id)
-            .filter(|_| is_live && restore.replaces != Some(restore.source.id))
+        if !self
+            .examine_files(wanted, visible, &mut restore, &mut preview)
+            .await?
         {
+            let store = self.store().map_err(|error| error.message)?;
+            store.permit().await.map_err(|error| error.to_string())?;
+            preview
+                .warnings
+                .extend(self.refresh_backup(&image, is_live).await?);
+            preview
+                .warnings
+                .extend(self.await_kept_files(&restore).await?);
+            self.examine_backup(wanted, visible, &mut restore, &mut preview)
+                .await?;
+        }
+        let image = self.node.metadata();
+        if let Some(topic) = image.topic_by_id(restore.source.id).filter(|_| {
+            is_live && !restore.reads_files && restore.replaces != Some(restore.source.id)
+        }) {
             let lost = self.lost_with(topic, &restore, Overlap::Same).await;
             preview.warnings.extend(match lost {
                 Ok((lost, _)) => Vec::from_iter(
@@ -420,10 +435,13 @@ impl Restorer {
                 restore.source.id,
             );
             preview.warnings.extend(consumers.await);
-            let transaction = brokers::transaction_obstacle(&self.node, &wanted.name);
+            let transaction =
+                brokers::transaction_obstacle(&self.node, &wanted.name, restore.takes_over_name());
             preview.obstacles.extend(transaction.await);
         }
-        let is_stale = image.has_service_record::<StaleBackup>(&restore.source.id) && !is_live;
+        let is_stale = image.has_service_record::<StaleBackup>(&restore.source.id)
+            && !is_live
+            && !restore.reads_files;
         preview
             .warnings
             .extend(is_stale.then(|| STALE_BACKUP.to_owned()));
@@ -447,9 +465,10 @@ impl Restorer {
             .brokers()
             .filter(|broker| broker.takes_replicas())
             .count();
-        preview
-            .obstacles
-            .extend(space_problem(&self.node, &preview, brokers, visible));
+        preview.obstacles.extend(
+            space_problem(&self.node, &preview, brokers, visible)
+                .filter(|_| !restore.may_adopt() || preview.undeleted_offsets > Some(0)),
+        );
         if usize::try_from(preview.replicas).is_ok_and(|replicas| replicas > brokers) {
             preview.warnings.push(format!(
                 "the topic gets only {brokers} of its {} replicas until more brokers join",
@@ -529,9 +548,13 @@ impl Restorer {
             .obstacles
             .extend(replacement_obstacle(&self.node, restore, old));
         let (image, name) = (self.node.metadata(), &old.name);
-        let extends_copy = brokers::all_extend_copies(&self.node, name).await?;
+        // The leaders check both again before anything is deleted, so an unrelated broker that does not respond is no obstacle.
+        let extends_copy = match brokers::all_extend_copies(&self.node, name).await {
+            Err(error) if restore.merges => return Err(error),
+            extends => extends.unwrap_or(false),
+        };
         if let Some(advice) = transaction_advice(restore)
-            && let Some(index) = brokers::open_transaction(&self.node, name).await?
+            && let Ok(Some(index)) = brokers::open_transaction(&self.node, name).await
         {
             preview.obstacles.push(format!(
                 "partition {index} of topic {name} has an open transaction. {advice}"
@@ -547,16 +570,21 @@ impl Restorer {
                 .warnings
                 .extend(replaced_options(&image, old, restore));
         }
+        let lost = self.lost_with(old, restore, overlap).await;
         if restore.merges {
-            preview
-                .obstacles
-                .extend(merge_obstacle(&image, restore, old, extends_copy));
+            let has_records = !matches!(&lost, Ok((kept, _)) if kept.is_empty());
+            preview.obstacles.extend(merge_obstacle(
+                &image,
+                restore,
+                old,
+                extends_copy,
+                has_records,
+            ));
             let count = restore.source.definition.epochs.len();
             preview.warnings.extend((old.partition_count() != count).then(|| {
                 format!("topic {name} has {} partitions, and the backup {count}. Records keep their partitions, so a key can occur in two of them", old.partition_count())
             }));
         }
-        let lost = self.lost_with(old, restore, overlap).await;
         if !matches!(lost, Ok((_, false))) {
             preview.warnings.push(STORED_POSITIONS.to_owned());
             let connected = brokers::consumer_obstacle(&self.node, name, names_clients).await?;
@@ -615,6 +643,12 @@ impl Restorer {
         for group in affected.share_groups {
             groups.insert(group, "is a share group, and starts at its share.auto.offset.reset unless you reset its offsets");
         }
+        for group in affected.kept_share_groups {
+            groups.insert(
+                group,
+                "is a share group, and continues at its start offsets",
+            );
+        }
         for (group, (outcome, _)) in affected.planned {
             let outcome = match outcome {
                 Outcome::Kept => "continues at its offsets",
@@ -633,7 +667,11 @@ impl Restorer {
             .into_iter()
             .map(|(group, outcome)| (group, outcome.to_owned()))
             .collect();
-        if restore.takes_over_name() && restore.replaces.is_none() && preview.groups.is_empty() {
+        if restore.takes_over_name()
+            && restore.replaces.is_none()
+            && preview.groups.is_empty()
+            && !restore.reads_files
+        {
             preview.warnings.push("the backup has no group offsets for this topic; consumers start at their auto.offset.reset".to_owned());
         }
         Ok(())

@@ -8,8 +8,9 @@ use tokio::time::timeout;
 
 use super::Restorer;
 use super::brokers;
+use super::loader::replicated;
 use super::preview::{DISCARD_ADVICE, limited, span, transaction_advice};
-use super::tasks::{Failure, Outcome, fatal, replicated};
+use super::tasks::{Failure, Outcome, fatal};
 use crate::backup::requests::BackupRequest;
 use crate::restore::staging::Staging;
 use crate::uploader::Uploader;
@@ -149,6 +150,9 @@ impl Restorer {
         previous: &Part,
     ) -> Result<Part, Failure> {
         replicated(partition, end).await?;
+        if restore.reads_files {
+            return self.plan_files(key, restore).await;
+        }
         let request = BackupRequest {
             runs_round: true,
             pause: None,
@@ -178,15 +182,20 @@ impl Restorer {
         part: Part,
     ) -> Result<Part, Failure> {
         replicated(&partition, offsets.end).await?;
-        let existing = Uploader {
-            node: Arc::clone(&self.node),
-            store: Arc::clone(&self.store),
-            leader_epoch: partition.reign().map_err(|code| code.to_string())?,
-            partition,
+        let merged = if restore.reads_files {
+            self.merge_files(key, restore, partition.topic_id, part)
+                .await
+        } else {
+            let existing = Uploader {
+                node: Arc::clone(&self.node),
+                store: Arc::clone(self.store()?),
+                leader_epoch: partition.reign().map_err(|code| code.to_string())?,
+                partition,
+            };
+            let reader = self.reader(key.0, restore).await?;
+            let staging = self.staging(&reader, key, restore);
+            Box::pin(staging.append_existing(part, &existing, offsets.clone())).await
         };
-        let reader = self.reader(key.0, restore).await?;
-        let staging = self.staging(&reader, key, restore);
-        let merged = Box::pin(staging.append_existing(part, &existing, offsets.clone())).await;
         let mut part = merged.map_err(|error| match error.is_loss() {
             true => fatal(format!("partition {}: {error}. Nothing was changed", key.1)),
             false => error.into(),

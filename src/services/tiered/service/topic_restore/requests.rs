@@ -1,16 +1,19 @@
 //! Authorizes and serves the requests of the command line and the console.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::api::{Preview, Refusal, Reply, Request, State, Status, Wanted};
 use super::preview::Visibility;
+use super::sources::trimmed_topics;
 use super::{Restorer, Restores};
 use crate::grace;
+use crate::kept::periods;
 use dohle_base::types::{Offset, TopicId, TopicPartition, random_uuid};
 use dohle_client::When;
 use dohle_controller::MetadataImage;
 use dohle_controller::deleted_topics::{Coverage, DeletedTopic, is_restorable};
+use dohle_controller::kept_topics::KeptTopic;
 use dohle_node::Node;
 use dohle_node::peer_requests::{QueryHandler, Sender};
 use dohle_security::authorizer::CLUSTER;
@@ -156,7 +159,7 @@ impl Restores {
             (Some(restorer), _) => restorer,
             (None, Request::Remaining(_)) => return Ok(Reply::Remaining(None)),
             (None, _) => {
-                let message = "this broker has no backup; set remote.log.storage.system.enable=true and remote.log.storage.url";
+                let message = "this broker has no backup; set remote.log.storage.system.enable=true and remote.log.storage.url. To undo deletions without a bucket, set log.deletion.grace.ms";
                 return Err(message.to_owned().into());
             }
         };
@@ -347,7 +350,10 @@ impl Restorer {
         // This fails if another broker has just written the same record.
         let _ = self.shared.unrecorded.record(&self.node, None).await;
         let (node, image) = (&self.node, self.node.metadata());
-        if running(&image).any(|(_, restore)| restore.source.definition.name == name) {
+        if running(&image).any(|(_, restore)| {
+            restore.source.definition.name == name
+                || restore.reads_files && restore.target.name == name
+        }) {
             return Err(format!(
                 "a restore is reading the backup of topic {name}; wait for it, or cancel it"
             )
@@ -359,16 +365,28 @@ impl Restorer {
             .collect();
         let live = image
             .topic(name)
-            .filter(|topic| is_restorable(&image, &node.config(), topic));
-        if deleted.is_empty() && live.is_none() {
+            .filter(|topic| self.store.is_some() && is_restorable(&image, &node.config(), topic));
+        let kept = image.service_records::<KeptTopic>();
+        let kept = kept
+            .filter(|(_, kept)| kept.definition.name == name)
+            .map(|(id, _)| id);
+        let ids = BTreeSet::from_iter(kept.chain(deleted.iter().map(|(id, _)| *id)));
+        let is_trimmed = image
+            .topic_id(name)
+            .is_some_and(|id| trimmed_topics(&image).contains(&id));
+        if ids.is_empty() && live.is_none() && !is_trimmed {
             return Err(format!("the backup keeps no deleted records of topic {name}. After an earlier purge, they leave the bucket within two backup intervals").into());
         }
-        let count = deleted.len();
+        let count = ids.len();
         sender.record_change(
             "PurgeTopicBackup",
             name,
             &[("deleted_topics", count.to_string())],
         );
+        for id in ids.into_iter().chain(image.topic_id(name)) {
+            let purged = periods::purge(node, id).await;
+            purged.map_err(|error| format!("{error}; retry"))?;
+        }
         for (id, topic) in deleted {
             let purged = DeletedTopic {
                 time: Some(grace::PURGED),
@@ -414,12 +432,17 @@ impl Restorer {
         let image = node
             .metadata_with(|image| image.topic(name).is_none())
             .await;
-        let deleted = grace::deleted_topics(node, &image).into_iter();
-        let named = deleted.filter(|(_, topic)| topic.definition.name == name);
+        let in_bucket = grace::deleted_topics(node, &image).into_iter();
+        let in_bucket = in_bucket.map(|(id, topic)| (id, topic.definition, topic.time));
+        let kept = image
+            .service_records::<KeptTopic>()
+            .filter(|(_, kept)| kept.period_ms > 0);
+        let deleted = in_bucket.chain(kept.map(|(id, kept)| (id, kept.definition, kept.time)));
+        let named = deleted.filter(|(_, definition, _)| definition.name == name);
         let (time, id) = named
-            .map(|(id, topic)| (topic.time.unwrap_or(node.now()), id))
+            .map(|(id, _, time)| (time.unwrap_or(node.now()), id))
             .max()?;
-        let ms = grace::period_ms(node).saturating_sub(node.now().0 - time.0);
+        let ms = self.period_ms(id).saturating_sub(node.now().0 - time.0);
         Some((ms, image.has_service_record::<StaleBackup>(&id)))
     }
 }

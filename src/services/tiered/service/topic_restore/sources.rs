@@ -7,6 +7,7 @@ use futures_util::{StreamExt as _, stream};
 use super::Restorer;
 use super::api::{Restorable, Wanted};
 use crate::grace;
+use crate::kept::periods;
 use crate::options::TieredOptions;
 use crate::restore::Archive;
 use crate::restore::staging::BackupReader;
@@ -14,11 +15,13 @@ use dohle_base::config::{self, ConfigOverrides};
 use dohle_base::internal_topics::SCHEMAS;
 use dohle_base::types::{Offset, PartitionId, ProducerId, TimestampMs, TopicId};
 use dohle_client::log_position::show;
+use dohle_controller::MetadataImage;
 use dohle_controller::Record;
 use dohle_controller::configs::defaults::TopicDefaults;
 use dohle_controller::deleted_topics::{
     Coverage, DeletedTopic, GRACE_OPTION, TopicDefinition, is_restorable,
 };
+use dohle_controller::kept_topics::{DELETION_GRACE_OPTION, KeptTopic, Trims};
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::records::services::OpaqueRecord as _;
 use dohle_controller::tiers::cluster_directory;
@@ -47,12 +50,20 @@ fn may_read(directory: &str, own: &str, allowed: &[String]) -> bool {
     levels.count() <= 1 && (name == own.trim_end_matches('/') || allowed.iter().any(is_listed))
 }
 
-/// The restorable topics of one backup.
+/// The topics whose trimmed records the replicas keep for `log.deletion.grace.ms`.
+pub(super) fn trimmed_topics(image: &MetadataImage) -> BTreeSet<TopicId> {
+    let all = image.service_records::<Trims>();
+    let kept = all.filter(|(_, trims)| trims.0.iter().any(|trim| trim.period_ms > 0));
+    kept.map(|((topic, _), _)| topic).collect()
+}
+
+/// The restorable topics of one backup, and those whose files the replicas keep.
 pub(super) struct Sources {
     cluster: String,
     graces: Graces,
     next_producer_id: ProducerId,
     has_schemas: bool,
+    has_bucket: bool,
     /// The topics that a restored topic of the same name has succeeded without a loss. Only `--id` chooses them while that one exists.
     superseded: BTreeSet<TopicId>,
     /// With their deletion times, and sorted by name.
@@ -123,9 +134,14 @@ impl Sources {
         let mut chosen = named.iter().filter(|topic| is_chosen(topic.0));
         let mut message = match (chosen.next(), chosen.next()) {
             (Some(only), None) => return Ok(self.source(only)),
+            _ if named.is_empty() && !self.has_bucket => {
+                return Err(format!(
+                    "the brokers keep no deleted topic {name}, and no deleted records of it. They keep those only for {DELETION_GRACE_OPTION}, and until a restore has taken their files"
+                ));
+            }
             _ if named.is_empty() => {
                 return Err(format!(
-                    "the backup in {} has no topic {name}. Only tiered and compacted topics that are not internal can be restored, and deleted ones only with {GRACE_OPTION}",
+                    "the backup in {} has no topic {name}. Only tiered and compacted topics that are not internal can be restored, and deleted ones only with {GRACE_OPTION}. Other deletions need {DELETION_GRACE_OPTION}",
                     self.cluster
                 ));
             }
@@ -161,7 +177,11 @@ impl Restorer {
     pub(super) async fn sources(&self, cluster: Option<&str>) -> Result<Sources, String> {
         let mut sources = self.own_sources();
         if cluster.is_some() {
-            let archive = Archive::in_broker(&self.store, &self.memory, &Default::default());
+            let archive = Archive::in_broker(
+                self.store().map_err(|error| error.message)?,
+                &self.memory,
+                &Default::default(),
+            );
             let allowed = TieredOptions::of(&self.node.config()).remote_log_backup_source_clusters;
             let is_allowed = |directory: &str| may_read(directory, &sources.cluster, &allowed);
             let found = archive
@@ -181,13 +201,24 @@ impl Restorer {
 
     fn own_sources(&self) -> Sources {
         let (node, image, config) = (&self.node, self.node.metadata(), self.node.config());
-        let live = image
-            .topics()
-            .filter(|topic| is_restorable(&image, &config, topic));
+        let trimmed = trimmed_topics(&image);
+        let live = image.topics().filter(|topic| {
+            self.store.is_some() && is_restorable(&image, &config, topic)
+                || trimmed.contains(&topic.id)
+        });
         let live = live.map(|topic| (topic.id, TopicDefinition::of(&image, topic), None));
-        let deleted = grace::deleted_topics(node, &image).into_iter();
-        let deleted =
-            deleted.map(|(id, topic)| (id, topic.definition, topic.time.or(Some(node.now()))));
+        let kept = image
+            .service_records::<KeptTopic>()
+            .filter(|(_, kept)| kept.period_ms > 0);
+        let mut deleted =
+            BTreeMap::from_iter(kept.map(|(id, kept)| (id, (kept.definition, kept.time))));
+        let in_bucket = grace::deleted_topics(node, &image)
+            .into_iter()
+            .filter(|_| self.store.is_some());
+        deleted.extend(in_bucket.map(|(id, topic)| (id, (topic.definition, topic.time))));
+        let deleted = deleted
+            .into_iter()
+            .map(|(id, (definition, time))| (id, definition, time.or(Some(node.now()))));
         let mut topics: Vec<_> = live.chain(deleted).collect();
         // A disabled tier keeps its expired segments for the grace period.
         for (id, definition, _) in &mut topics {
@@ -208,6 +239,7 @@ impl Restorer {
         }
         Sources {
             superseded,
+            has_bucket: self.store.is_some(),
             cluster: cluster_directory(&image),
             graces: grace::of_all(node, &image),
             next_producer_id: image.next_producer_id(),
@@ -289,6 +321,7 @@ impl Restorer {
         Sources {
             cluster,
             superseded: BTreeSet::new(),
+            has_bucket: true,
             graces: Graces {
                 since: has_grace.then_some(grace::PURGED),
                 purged: saved
@@ -307,11 +340,21 @@ impl Restorer {
         let Some(first) = page.first() else {
             return Ok(Vec::new());
         };
-        let reader = BackupReader::open(&self.store, &self.memory, &first.cluster, true).await;
-        let (reader, mut listed) = (reader.map_err(|error| error.to_string())?, Vec::new());
+        let (mut reader, mut listed) = (None, Vec::new());
+        if let Some(store) = self
+            .store
+            .as_ref()
+            .filter(|_| page.iter().any(|own| self.is_in_bucket(own)))
+        {
+            let opened = BackupReader::open(store, &self.memory, &first.cluster, true).await;
+            reader = Some(opened.map_err(|error| error.to_string())?);
+        }
         for source in &page {
-            let reader = &reader;
+            let reader = reader.as_ref().filter(|_| self.is_in_bucket(source));
             listed.push(async move {
+                let Some(reader) = reader else {
+                    return Ok(self.list_files(source).await);
+                };
                 match plan_all(reader, source, &[], |log| {
                     std::future::ready(log_summary(&log))
                 })
@@ -332,10 +375,35 @@ impl Restorer {
         listed.into_iter().collect()
     }
 
+    /// Whether the backup has `source`. Otherwise, only the replicas do.
+    pub(super) fn is_in_bucket(&self, source: &Source) -> bool {
+        let image = self.node.metadata();
+        let deleted = image
+            .service_record::<DeletedTopic>(&source.id)
+            .ok()
+            .flatten();
+        let live = image.topic_by_id(source.id);
+        self.store.is_some()
+            && (source.cluster != cluster_directory(&image)
+                || deleted.is_some_and(|deleted| deleted.time != Some(grace::PURGED))
+                || live.is_some_and(|topic| is_restorable(&image, &self.node.config(), topic)))
+    }
+
+    /// For how long a deletion of this cluster's topic can be undone.
+    pub(super) fn period_ms(&self, id: TopicId) -> i64 {
+        let (node, image) = (&self.node, self.node.metadata());
+        let deleted = image.service_record::<DeletedTopic>(&id).ok().flatten();
+        let in_bucket = deleted
+            .map(|own| periods::of_bucket(node, &image).period_ms(own.period_ms.unwrap_or(0)));
+        let kept = KeptTopic::of(&image, id).filter(|kept| kept.period_ms > 0);
+        let in_files = kept.map(|kept| periods::of_files(node, &image).period_ms(kept.period_ms));
+        in_bucket.max(in_files).unwrap_or(0)
+    }
+
     pub(super) fn restorable(&self, source: &Source, logs: Vec<LogSummary>) -> Restorable {
         let is_own = source.cluster == cluster_directory(&self.node.metadata());
         let deleted_time = source.deleted_at.map(|time| time.0);
-        let expiry = deleted_time.map(|time| time.saturating_add(grace::period_ms(&self.node)));
+        let expiry = deleted_time.map(|time| time.saturating_add(self.period_ms(source.id)));
         Restorable {
             topic: source.definition.name.clone(),
             id: source.id.to_string(),
@@ -360,7 +428,7 @@ pub(super) fn log_summary(log: &WholeLog) -> LogSummary {
     )
 }
 
-pub(super) fn overrides(definition: &TopicDefinition) -> ConfigOverrides {
+pub(crate) fn overrides(definition: &TopicDefinition) -> ConfigOverrides {
     definition.configs.clone().into_iter().collect()
 }
 

@@ -1,48 +1,45 @@
 //! One attempt at each task of a restore. An attempt may be cancelled at any point, and its result counts only if the metadata accepts it.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::time::sleep;
 
 use super::Restorer;
 use super::brokers::{self, STORED_POSITIONS};
+use super::loader::{Loader, POLL_INTERVAL, local, replicated};
 use super::preview::{limited, replacement_obstacle, retention_problem, span};
 use super::replacement::uncompared;
 use super::sources::overrides;
+use crate::kept::periods;
 use crate::memory;
 use crate::restore::staging::{BackupReader, Staging};
-use crate::store::blocking;
 use dohle_base::config::TopicConfig;
 use dohle_base::config::topic::resolve;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{Offset, PartitionId, TopicId};
+use dohle_base::types::{PartitionId, TopicId};
 use dohle_controller::Reply;
 use dohle_controller::command::ApiError;
 use dohle_controller::deleted_topics::DeletedTopic;
+use dohle_controller::kept_topics::KeptTopic;
 use dohle_controller::lineage::Lineage;
 use dohle_controller::tiers::{cluster_directory, partition_directory};
 use dohle_controller::topic_restore::{ClosedTopic, RestoreCommand, RestoreStep};
 use dohle_partition_driver::partition::Partition;
-use dohle_partition_driver::partition::mirroring::FromSource;
-use dohle_partition_driver::storage::checkpoints::Beginning;
 use dohle_service::records::replace;
 use dohle_tiered_logic::backup::list_all;
 use dohle_tiered_logic::objects::Objects;
 use dohle_tiered_logic::sweep::PAGE_KEYS;
 use dohle_tiered_logic::topic_restore::checks::GroupOffsets;
+use dohle_tiered_logic::topic_restore::files::PendingOffsets;
 use dohle_tiered_logic::topic_restore::notes::Note;
-use dohle_tiered_logic::topic_restore::staged::{PREFIX, StagedLog, all_schema_ids, batches_from};
+use dohle_tiered_logic::topic_restore::staged::{PREFIX, StagedLog, all_schema_ids};
 use dohle_tiered_logic::topic_restore::{Part, Phase, Restore, Task};
 use dohle_tiered_logic::{ErrorKind, TierError, sealed};
 
 /// The memory of a piece that is being appended, and of the next one.
 const LOAD_BYTES: u64 = 16 << 20;
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// A leader reports replicas that do not catch up within this time.
-const REPLICATION_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time that services get to finish their work on a topic that is replaced.
 const DELETION_WAIT: Duration = Duration::from_secs(15);
 /// The time in which other brokers notice that a restore has failed, and stop their uploads.
@@ -81,21 +78,6 @@ impl From<ApiError> for Failure {
 }
 
 pub(super) type Outcome = Result<(), Failure>;
-
-/// Waits until the high watermark reaches `offset`. This paces a leader to its followers and its disk.
-pub(super) async fn replicated(partition: &Partition, offset: Offset) -> Result<(), String> {
-    let started = Instant::now();
-    while partition.offsets().high_watermark < offset {
-        if started.elapsed() > REPLICATION_TIMEOUT {
-            return Err(format!(
-                "partition {}: waiting for min.insync.replicas replicas to be in sync",
-                partition.index
-            ));
-        }
-        sleep(POLL_INTERVAL.max(started.elapsed() / 8)).await;
-    }
-    Ok(())
-}
 
 impl Restorer {
     pub(super) async fn attempt(
@@ -173,16 +155,7 @@ impl Restorer {
         }
     }
 
-    async fn complete_load(&self, key: (TopicId, PartitionId)) -> Outcome {
-        let image = self.node.metadata();
-        let part = Part::of(&image, key).map(|part| Part {
-            completed: Phase::Loading,
-            ..part
-        });
-        Ok(replace(&self.node, &image, &key, part.as_ref()).await?)
-    }
-
-    fn config_of(&self, restore: &Restore) -> TopicConfig {
+    pub(super) fn config_of(&self, restore: &Restore) -> TopicConfig {
         resolve(&self.node.config(), &overrides(&restore.target))
     }
 
@@ -215,7 +188,7 @@ impl Restorer {
             Some(reader) => reader,
             None => {
                 let reader = BackupReader::open(
-                    &self.store,
+                    self.store()?,
                     &self.memory,
                     &restore.source.cluster,
                     restore.skips_missing,
@@ -249,12 +222,17 @@ impl Restorer {
         restore: &Restore,
         bytes: &Arc<AtomicU64>,
     ) -> Outcome {
-        let reader = self.reader(key.0, restore).await?;
-        let staging = Staging {
-            progress: Arc::clone(bytes),
-            ..self.staging(&reader, key, restore)
+        let part = if restore.reads_files {
+            self.plan_files(key, restore).await?
+        } else {
+            let reader = self.reader(key.0, restore).await?;
+            let staging = Staging {
+                progress: Arc::clone(bytes),
+                ..self.staging(&reader, key, restore)
+            };
+            self.stage(&staging).await?
         };
-        let (part, image) = (self.stage(&staging).await?, self.node.metadata());
+        let image = self.node.metadata();
         if Part::of(&image, key).is_none() {
             replace(&self.node, &image, &key, Some(&part)).await?;
         }
@@ -331,16 +309,20 @@ impl Restorer {
         {
             return Err(Failure::Final(obstacle));
         }
-        let pending_offsets = (!groups.planned.is_empty()).then(rand::random);
+        let has_offsets = !groups.planned.is_empty() || !groups.kept_share_groups.is_empty();
+        let pending_offsets = has_offsets.then(rand::random);
         if let Some(attempt) = pending_offsets {
             let offsets = groups
                 .planned
                 .into_iter()
                 .map(|(group, (_, commits))| (group, commits));
-            let offsets = sealed::seal(&GroupOffsets(offsets.collect()));
-            self.store
-                .put(&self.offsets_key(id, restore, attempt), offsets)
-                .await?;
+            let offsets = GroupOffsets(offsets.collect());
+            if restore.reads_files {
+                replace(&self.node, &image, &id, Some(&PendingOffsets(offsets))).await?;
+            } else {
+                let key = self.offsets_key(id, restore, attempt);
+                self.store()?.put(&key, sealed::seal(&offsets)).await?;
+            }
         }
         let lineage = restore.lineage(&image, &parts);
         if lineage != Lineage::of(&image, id) {
@@ -362,7 +344,11 @@ impl Restorer {
                 restore.target.name
             ))),
             Err(error)
-                if error.error != ErrorCode::InvalidUpdateVersion
+                if ![
+                    ErrorCode::InvalidUpdateVersion,
+                    ErrorCode::BrokerNotAvailable,
+                ]
+                .contains(&error.error)
                     && !error.error.is_retriable() =>
             {
                 Err(fatal(error.to_string()))
@@ -373,18 +359,24 @@ impl Restorer {
 
     async fn restore_offsets(&self, id: TopicId, restore: &Restore) -> Outcome {
         let key = self.offsets_key(id, restore, restore.pending_offsets.unwrap_or(0));
-        let offsets: GroupOffsets = sealed::open(&key, &self.store.get(&key).await?)?;
+        let offsets: GroupOffsets = match self.node.metadata().service_record(&id) {
+            Ok(Some(PendingOffsets(offsets))) => offsets,
+            _ => sealed::open(&key, &self.store()?.get(&key).await?)?,
+        };
         while !brokers::all_know(&self.node, &restore.target.name, id).await? {
-            sleep(POLL_INTERVAL * 20).await;
+            sleep(POLL_INTERVAL * 4).await;
         }
+        let logs = Vec::from_iter(self.parts(id, restore)?.iter().map(Part::restored_offsets));
+        let of_shares = self.restore_share_groups(restore, &logs).await;
+        let of_shares = of_shares.map_err(Failure::Retriable)?;
         let notes = loop {
             match self
                 .commit_offsets(&restore.target.name, offsets.clone())
                 .await
                 .map_err(Failure::Retriable)?
             {
-                Some(rejections) => break limited(rejections),
-                None => sleep(POLL_INTERVAL * 20).await,
+                Some(rejections) => break limited([rejections, of_shares].concat()),
+                None => sleep(POLL_INTERVAL * 4).await,
             }
         };
         let next = |own: Restore| Restore {
@@ -401,7 +393,7 @@ impl Restorer {
         restore: &Restore,
         bytes: &AtomicU64,
     ) -> Outcome {
-        let Some(Part { log, .. }) = Part::of(&self.node.metadata(), key) else {
+        let Some(mut part) = Part::of(&self.node.metadata(), key) else {
             return Ok(());
         };
         let failed = |error: &dyn std::fmt::Display| format!("partition {}: {error}", key.1);
@@ -410,12 +402,24 @@ impl Restorer {
             .partitions
             .by_id(key.0, key.1)
             .map_err(|code| failed(&code))?;
-        let appended = self
-            .append_staged(&partition, &log, &self.directory(restore, key), bytes)
-            .await;
+        let directory = self.directory(restore, key);
+        let appended = match restore.reads_files {
+            true => {
+                self.append_files(&partition, restore, &mut part, bytes)
+                    .await
+            }
+            false => {
+                self.append_staged(&partition, &part.log, &directory, bytes)
+                    .await
+            }
+        };
         appended.map_err(|error| failed(&error))?;
-        replicated(&partition, log.end).await?;
-        self.complete_load(key).await
+        replicated(&partition, part.log.end).await?;
+        part.completed = Phase::Loading;
+        Ok(periods::update(&self.node, &key, |old: Option<Part>| {
+            old.and(Some(part.clone()))
+        })
+        .await?)
     }
 
     async fn append_staged(
@@ -425,60 +429,24 @@ impl Restorer {
         directory: &str,
         bytes: &AtomicU64,
     ) -> Result<(), TierError> {
-        let local = |message: String| TierError::new(ErrorKind::Local, message);
-        let position = || {
-            partition
-                .mirrored_position()
-                .ok_or_else(|| local("the leader is not ready".to_owned()))
-        };
-        let first = position()?;
-        if first.offset < log.base {
-            let beginning = Beginning {
-                partition: Arc::clone(partition),
-                leader_epoch: first.leader_epoch,
-                offset: log.base,
-            };
-            let partitions = Arc::clone(&self.node.partitions);
-            blocking(move || Ok(partitions.restart_logs(vec![beginning], &HashMap::new()))).await?;
-        }
-        let mut from = position()?.offset;
-        if from < log.base {
-            return Err(local(format!(
-                "cannot restart the log at offset {}",
-                log.base
-            )));
-        }
-        let append = |records: bytes::Bytes, offset| {
-            let (partition, log_start) = (Arc::clone(partition), log.start);
-            blocking(move || {
-                let (leader_epoch, records) = (first.leader_epoch, batches_from(&records, offset));
-                let sent = FromSource {
-                    leader_epoch,
-                    offset,
-                    records,
-                    log_start,
-                };
-                let appended = partition.append_from_source(sent, dohle_host::wall_clock());
-                appended.map_err(|error| TierError::new(ErrorKind::Local, error.to_string()))
-            })
-        };
+        let (store, mut loader) = (self.store()?, Loader::new(partition, log.start).await?);
+        loader.begin_at(&self.node, log.base).await?;
         bytes.store(partition.offsets().size_bytes, Relaxed);
-        for piece in log.pieces(&*self.store, directory, from).await? {
+        for piece in log.pieces(&**store, directory, loader.end).await? {
             let size = log.bytes.min(LOAD_BYTES);
             let permit = self.memory.acquire(size, memory::restore_bytes()).await;
-            let lease = memory::charge(size as usize);
-            let data = self.store.get(&piece.key).await?;
+            let (lease, previous) = (memory::charge(size as usize), loader.end);
+            let data = store.get(&piece.key).await?;
             bytes.fetch_add(data.len() as u64, Relaxed);
-            if append(data, from).await?.offset != piece.end {
+            loader.append(data).await?;
+            if loader.end != piece.end {
                 return Err(TierError::damaged(&piece.key, "it is truncated"));
             }
             drop((permit, lease));
-            replicated(partition, std::mem::replace(&mut from, piece.end))
-                .await
-                .map_err(local)?;
+            replicated(partition, previous).await.map_err(local)?;
         }
         // A new leader with the whole log must learn its start offset too.
-        append(bytes::Bytes::new(), from).await.map(drop)
+        loader.append(bytes::Bytes::new()).await
     }
 
     async fn open(&self, id: TopicId, restore: &Restore) -> Outcome {
@@ -500,12 +468,34 @@ impl Restorer {
         notes.extend(moves_positions.then(|| STORED_POSITIONS.to_owned()));
         let aborted: usize = parts.iter().map(|part| part.log.aborted_transactions).sum();
         notes.extend((aborted > 0).then(|| {
-            format!("aborted transactions whose outcome is not in the backup: {aborted}")
+            format!(
+                "aborted transactions whose outcome is not in the {}: {aborted}",
+                if restore.reads_files {
+                    "kept files"
+                } else {
+                    "backup"
+                }
+            )
         }));
         notes.extend(Self::check_retention(restore, &parts).unwrap_or_else(Some));
         notes.extend(self.schema_note(restore, &parts).await);
         let notes = notes.into_iter().map(Note::from);
         let notes = restore.notes.iter().cloned().chain(notes).collect();
+        let is_adopted = |part: &Part| {
+            part.files
+                .as_ref()
+                .is_some_and(|files| !files.holders.adopters.is_empty())
+        };
+        if parts.iter().any(is_adopted) {
+            // The deleted topic's files are the new topic's now, and the remaining replicas' files are redundant.
+            let end = |kept: Option<KeptTopic>| {
+                kept.map(|kept| KeptTopic {
+                    period_ms: 0,
+                    ..kept
+                })
+            };
+            periods::update(&self.node, &restore.source.id, end).await?;
+        }
         let complete = |own: Restore| own.ended(Phase::Complete, notes, self.node.now());
         self.change_with(id, (Phase::Loading, restore.opening(&parts)), complete)
             .await?;
@@ -548,6 +538,7 @@ impl Restorer {
             sleep(CLEANUP_DELAY).await;
         }
         self.delete_staged(id, restore).await?;
+        periods::update::<PendingOffsets>(&self.node, &id, |_| None).await?;
         Ok(self
             .change(id, restore.phase, |own| Restore {
                 is_clean: true,
@@ -567,14 +558,14 @@ impl Restorer {
         } else {
             ""
         };
-        for index in restore.partitions() {
+        for index in restore.partitions().filter(|_| !restore.reads_files) {
             let keys = list_all(
-                &*self.store,
+                &**self.store()?,
                 &(self.directory(restore, (id, index)) + prefix),
             )
             .await?;
             for page in keys.chunks(PAGE_KEYS) {
-                self.store.delete(page.to_vec()).await?;
+                self.store()?.delete(page.to_vec()).await?;
             }
         }
         Ok(())

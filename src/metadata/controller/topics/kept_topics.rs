@@ -1,0 +1,303 @@
+//! The deletions whose files the replicas keep: for `log.deletion.grace.ms`, or until the backup has their records.
+//!
+//! A topic's deletion writes its record, so no replica or coordinator sees the topic gone without it. A leader writes the record of a trim before it
+//! moves the log start offset. The controller has no wall clock, so a broker dates and ends the periods.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use minicbor::{Decode, Encode};
+use uuid::Uuid;
+
+use super::deleted_topics::{MAX_DELETED_TOPICS, TopicDefinition};
+use crate::image::MetadataImage;
+use crate::image::topic_image::{PartitionState, TopicImage};
+use crate::quorum::MEMBERS_TO_CONFIRM;
+use crate::records::Record;
+use crate::records::services::{OpaqueRecord, ServiceRecord};
+use dohle_base::types::{NodeId, Offset, PartitionId, TimestampMs, TopicId};
+
+pub const DELETION_GRACE_OPTION: &str = "log.deletion.grace.ms";
+/// The trims of one partition that have their own time.
+const MAX_TRIMS: usize = 32;
+
+/// A node's `log.deletion.grace.ms`. While any node has a grace period, all nodes write this record, which also shows that they keep files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct DeletionPeriod {
+    #[n(0)]
+    pub ms: i64,
+    /// Identifies the process. A later process of an earlier release leaves the record unchanged.
+    #[n(1)]
+    process: u64,
+}
+
+impl ServiceRecord for DeletionPeriod {
+    const NAME: &'static str = "transient.deletion.period";
+    type Key = NodeId;
+}
+
+impl OpaqueRecord for DeletionPeriod {}
+
+impl DeletionPeriod {
+    pub fn new(ms: i64, incarnation: Uuid) -> Self {
+        let process = incarnation.as_u64_pair().1;
+        Self { ms, process }
+    }
+
+    /// The longest period of any registered broker, or 0.
+    pub fn longest_ms(image: &MetadataImage) -> i64 {
+        let periods = image.service_records::<Self>();
+        let of_brokers = periods.filter(|(id, _)| image.broker(*id).is_some());
+        of_brokers.map(|(_, period)| period.ms).max().unwrap_or(0)
+    }
+
+    /// False for a node of an earlier release.
+    pub fn is_published_by(image: &MetadataImage, node: NodeId) -> bool {
+        let period = image.service_record::<Self>(&node).ok().flatten();
+        period.is_some_and(|period| {
+            let broker = image.broker(node);
+            broker.is_none_or(|broker| period == Self::new(period.ms, broker.incarnation))
+        })
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct KeptPartition {
+    #[n(0)]
+    pub replicas: Vec<NodeId>,
+    /// The replicas that were in sync or eligible, beginning with the leader.
+    #[n(1)]
+    pub in_sync: Vec<NodeId>,
+    /// How many of them together have every committed record.
+    #[n(2)]
+    pub needed: usize,
+    /// The offsets in the remote tier.
+    #[n(3)]
+    pub tier: Option<Range<Offset>>,
+}
+
+impl KeptPartition {
+    fn of(state: &PartitionState, tier: Option<Range<Offset>>) -> Self {
+        let others = state.quorum_set().unwrap_or(&state.isr).iter();
+        let others = others.chain(state.elr().iter()).copied();
+        let leader = Some(state.leader).filter(|leader| *leader != NodeId::NONE);
+        let others = others.filter(|node| *node != state.leader);
+        let remaining = state.replicas.iter().copied();
+        Self {
+            replicas: remaining
+                .filter(|node| !state.removing_replicas().contains(node))
+                .collect(),
+            in_sync: leader.into_iter().chain(others).collect(),
+            needed: state.quorum_set().map_or(1, |_| MEMBERS_TO_CONFIRM),
+            tier,
+        }
+    }
+}
+
+/// While this record exists, the coordinators keep the groups' offsets in the deleted topic.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct KeptTopic {
+    #[n(0)]
+    pub definition: TopicDefinition,
+    #[n(1)]
+    pub partitions: Vec<KeptPartition>,
+    /// How long the replicas keep their files. 0 once that period has ended.
+    #[n(2)]
+    pub period_ms: i64,
+    #[n(3)]
+    pub time: Option<TimestampMs>,
+    /// The partitions whose last records the backup has yet to copy.
+    #[n(4)]
+    pub unsaved: BTreeSet<PartitionId>,
+}
+
+impl ServiceRecord for KeptTopic {
+    const NAME: &'static str = "transient.kept.topic";
+    type Key = TopicId;
+}
+
+impl OpaqueRecord for KeptTopic {}
+
+impl KeptTopic {
+    pub fn of(image: &MetadataImage, id: TopicId) -> Option<Self> {
+        image.service_record(&id).ok().flatten()
+    }
+
+    pub fn exists(image: &MetadataImage, id: TopicId) -> bool {
+        image.has_service_record::<Self>(&id)
+    }
+
+    pub fn partition(&self, index: PartitionId) -> Option<&KeptPartition> {
+        self.partitions.get(usize::try_from(index.0).ok()?)
+    }
+
+    pub fn needs_files(&self, index: PartitionId) -> bool {
+        self.period_ms > 0 || self.unsaved.contains(&index)
+    }
+}
+
+/// The records that accompany the deletion of these topics.
+pub(crate) fn on_deletion(
+    image: &MetadataImage,
+    ids: &[TopicId],
+    is_in_backup: impl Fn(TopicId) -> bool,
+) -> Vec<Record> {
+    let period_ms = DeletionPeriod::longest_ms(image);
+    let room = MAX_DELETED_TOPICS.saturating_sub(image.service_keys::<KeptTopic>().count());
+    let topics = ids.iter().filter_map(|id| image.topic_by_id(*id));
+    let kept = topics.filter(|topic| {
+        (period_ms > 0 || is_in_backup(topic.id)) && !super::is_internal(&topic.name)
+    });
+    let record = |topic: &TopicImage| {
+        let partitions = topic.partitions().map(|(index, state)| {
+            let head = image
+                .tier((topic.id, index))
+                .filter(|head| !head.is_retired);
+            KeptPartition::of(state, head.map(|head| head.start..head.end()))
+        });
+        let partitions = Vec::from_iter(partitions);
+        // Replicas of an earlier release keep nothing. The deletion has waited for their backup instead.
+        let keeps_files = |node| image.has_service_record::<DeletionPeriod>(node);
+        let indexed = (0..).map(PartitionId).zip(&partitions);
+        let unsaved = indexed
+            .filter(|(_, own)| is_in_backup(topic.id) && own.in_sync.iter().any(keeps_files));
+        let kept = KeptTopic {
+            definition: TopicDefinition::of(image, topic),
+            unsaved: unsaved.map(|(index, _)| index).collect(),
+            partitions,
+            period_ms,
+            time: None,
+        };
+        KeptTopic::to_record(&topic.id, Some(&kept))
+    };
+    kept.take(room).map(|topic| record(topic)).collect()
+}
+
+/// One DeleteRecords request, or several in a row.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct Trim {
+    /// The times of the first and the last request.
+    #[n(0)]
+    pub times: (TimestampMs, TimestampMs),
+    #[n(1)]
+    pub offsets: Range<Offset>,
+    /// As in `KeptTopic`.
+    #[n(2)]
+    pub period_ms: i64,
+    /// The backup has yet to copy the records.
+    #[n(3)]
+    pub is_unsaved: bool,
+}
+
+impl Trim {
+    pub fn needs_files(&self) -> bool {
+        self.period_ms > 0 || self.is_unsaved
+    }
+}
+
+/// The trims of one partition that are in a grace period, from the oldest. The record outlasts its topic.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Trims(#[n(0)] pub Vec<Trim>);
+
+impl ServiceRecord for Trims {
+    const NAME: &'static str = "transient.trims";
+    type Key = (TopicId, PartitionId);
+}
+
+impl OpaqueRecord for Trims {}
+
+impl Trims {
+    pub fn of(image: &MetadataImage, key: (TopicId, PartitionId)) -> Self {
+        image
+            .service_record(&key)
+            .ok()
+            .flatten()
+            .unwrap_or_default()
+    }
+
+    /// Beyond the limit, joins the two neighbors that span the shortest time. No records are therefore kept much longer than their period.
+    pub fn add(&mut self, trim: Trim) {
+        self.0.push(trim);
+        let spans = self.0.iter().zip(self.0.iter().skip(1));
+        let spans = spans.map(|(first, next)| next.times.1.0.saturating_sub(first.times.0.0));
+        let shortest = spans.enumerate().min_by_key(|(_, span)| *span);
+        if let Some((at, _)) = shortest.filter(|_| self.0.len() > MAX_TRIMS) {
+            let first = self.0.remove(at);
+            if let Some(next) = self.0.get_mut(at) {
+                next.times.0 = first.times.0;
+                next.offsets = first.offsets.start.min(next.offsets.start)
+                    ..first.offsets.end.max(next.offsets.end);
+                next.period_ms = next.period_ms.max(first.period_ms);
+                next.is_unsaved |= first.is_unsaved;
+            }
+        }
+    }
+
+    /// The offsets from the first to the last record whose files must be kept.
+    pub fn kept_offsets(&self) -> Range<Offset> {
+        let kept = || self.0.iter().filter(|trim| trim.needs_files());
+        let start = kept().map(|trim| trim.offsets.start).min();
+        start.unwrap_or_default()
+            ..kept()
+                .map(|trim| trim.offsets.end)
+                .max()
+                .unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::Command;
+    use crate::testing::{cluster_of, commit, make, run, topic};
+
+    #[test]
+    fn a_deletion_stores_the_longest_period_and_the_replicas() {
+        let mut image = cluster_of(&[(1, None), (2, None)]);
+        let ids = make(
+            &mut image,
+            vec![topic("before", 1, 2), topic("after", 1, 2)],
+        );
+        run(&mut image, Command::DeleteTopics(vec![ids[0].id]));
+        for (node, ms) in [(1, 0), (2, 500), (9, 900)] {
+            let period = DeletionPeriod::new(ms, Uuid::nil());
+            commit(
+                &mut image,
+                &[DeletionPeriod::to_record(&NodeId(node), Some(&period))],
+            );
+        }
+        let leader = image
+            .topic("after")
+            .unwrap()
+            .partition(PartitionId(0))
+            .unwrap()
+            .leader;
+        run(&mut image, Command::DeleteTopics(vec![ids[1].id]));
+        assert!(!KeptTopic::exists(&image, ids[0].id));
+        let kept = KeptTopic::of(&image, ids[1].id).unwrap();
+        assert_eq!((kept.period_ms, kept.unsaved.len()), (500, 0));
+        let in_sync = &kept.partitions[0].in_sync;
+        assert_eq!((in_sync.len(), in_sync[0]), (2, leader));
+    }
+
+    #[test]
+    fn frequent_trims_stay_few_and_keep_their_age() {
+        let mut trims = Trims::default();
+        for second in 0..10_000 {
+            trims.add(Trim {
+                times: (TimestampMs(second), TimestampMs(second)),
+                offsets: Offset(second)..Offset(second + 1),
+                period_ms: 1,
+                is_unsaved: false,
+            });
+        }
+        assert_eq!(trims.0.len(), MAX_TRIMS);
+        assert_eq!(trims.kept_offsets(), Offset(0)..Offset(10_000));
+        assert!(
+            trims
+                .0
+                .iter()
+                .all(|trim| trim.times.1.0 - trim.times.0.0 < 1_000)
+        );
+    }
+}

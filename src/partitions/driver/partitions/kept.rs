@@ -1,0 +1,173 @@
+//! Keeps the files of deleted topics and trimmed records while the metadata says so, and gives a deleted replica's files to its restored partition.
+//!
+//! The service that restores topics reads the kept logs, and discards them when their period has ended.
+
+use std::io;
+use std::sync::{Arc, LazyLock};
+use std::time::Instant;
+
+use super::{Partitions, Slot};
+use crate::partition::Partition;
+use dohle_base::parallel;
+use dohle_base::types::{PartitionId, TimestampMs, TopicId, TopicPartition};
+use dohle_controller::kept_topics::{KeptTopic, Trims};
+use dohle_controller::topic_restore::ClosedTopic;
+use dohle_controller::{MetadataDelta, MetadataImage};
+use dohle_host::log_limit::LogLimit;
+use dohle_log::{FoundLog, KeptFolder, LogConfig, PartitionLog, ReplicaStore, SYNC_THREADS};
+use dohle_tiered_logic::topic_restore::Part;
+
+/// Kept logs are evicted while a disk has less than twice its minimum free space, plus what producers can write until the next check.
+const EVICTION_MARGIN_BYTES: u64 = 256 << 20;
+
+/// Whether this replica should adopt files.
+pub(super) enum Adoption {
+    NotPlanned,
+    Adopted(Box<FoundLog>),
+    /// The files are gone, although the partition's other replicas rely on them.
+    Lost,
+}
+
+impl Partitions {
+    /// The kept logs of one partition, or all of them, in the online directories.
+    pub fn kept(
+        &self,
+        key: Option<(TopicId, PartitionId)>,
+    ) -> Vec<(&ReplicaStore, Arc<KeptFolder>)> {
+        let stores = self
+            .logs
+            .stores()
+            .iter()
+            .filter(|store| store.dir().is_online());
+        let folders = stores.flat_map(|store| {
+            store
+                .kept(key)
+                .into_iter()
+                .map(move |folder| (store, folder))
+        });
+        folders.collect()
+    }
+
+    pub(super) fn apply_trims(&self, image: &MetadataImage, delta: &MetadataDelta) {
+        for key in delta.service_records::<Trims>() {
+            if let Slot::Held(partition) = self.slot(key.0, key.1) {
+                partition.set_trimmed(Trims::of(image, key).kept_offsets());
+            }
+        }
+    }
+
+    /// Like `Partition::keep_trimmed`, but logs the error. The next call retries.
+    pub fn keep_trimmed(&self, partition: &Partition, now: TimestampMs) {
+        static LINES: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
+        if partition.dir().is_online()
+            && let Err(error) = partition.keep_trimmed(&self.logs, now)
+            && let Some(unlogged) = LINES.admit(Instant::now())
+        {
+            dohle_base::warn!(%partition, %error, unlogged, "cannot keep the files of deleted records; retrying");
+        }
+    }
+
+    /// Keeps the logs of the topics that were deleted while this node was down. Call it before `put_strays_aside`.
+    pub fn keep_found(&self, image: &MetadataImage, now: TimestampMs) {
+        let is_kept = |found: &mut FoundLog| KeptTopic::exists(image, found.log.topic_id());
+        let mut all = self.found.lock();
+        let kept = Vec::from_iter(
+            all.values_mut()
+                .flat_map(|found| found.extract_if(.., is_kept)),
+        );
+        drop(all);
+        parallel::for_each(kept, SYNC_THREADS, |found| {
+            self.keep_or_set_aside(image, found, "its topic was deleted", now);
+        });
+    }
+
+    /// Disposes of a log that startup has found, and that belongs to no partition of this broker.
+    pub(super) fn keep_or_set_aside(
+        &self,
+        image: &MetadataImage,
+        found: FoundLog,
+        reason: &str,
+        now: TimestampMs,
+    ) {
+        let FoundLog {
+            mut log, is_future, ..
+        } = found;
+        let key = (log.topic_id(), log.topic_partition().partition);
+        if is_future || !KeptTopic::exists(image, key.0) {
+            return self.set_aside(log, reason, now);
+        }
+        let has_loss = self
+            .known_loss(log.topic_partition(), key.0, Some(&log))
+            .is_some();
+        let keep = |log: &mut PartitionLog| {
+            let store = self.logs.store_of(log.directory())?;
+            store.keep_trimmed(log, Trims::of(image, key).kept_offsets(), now)?;
+            store.keep(log).map(|()| store)
+        };
+        match keep(&mut log) {
+            Ok(store) => warn_if_undescribed(store.finish_keeping(&mut log, has_loss, now)),
+            Err(error) => self.set_aside(log, &format!("it cannot be kept: {error}"), now),
+        }
+    }
+
+    /// Turns the prepared files of a deleted replica into the log of a topic that is being restored.
+    pub(super) fn adopt(
+        &self,
+        image: &MetadataImage,
+        (name, id): (&TopicPartition, TopicId),
+        config: &LogConfig,
+    ) -> io::Result<Adoption> {
+        let is_restoring = image.has_service_record::<ClosedTopic>(&id);
+        let part = is_restoring
+            .then(|| Part::of(image, (id, name.partition)))
+            .flatten();
+        let files = part.and_then(|part| part.files);
+        let Some(files) = files.filter(|files| files.holders.adopters.contains(&self.me)) else {
+            return Ok(Adoption::NotPlanned);
+        };
+        let source = (files.origin.topic_id, name.partition);
+        for store in self
+            .logs
+            .stores()
+            .iter()
+            .filter(|store| store.dir().is_online())
+        {
+            if let Some(found) = store.adopt(source, (name, id), config)? {
+                return Ok(Adoption::Adopted(Box::new(found)));
+            }
+        }
+        dohle_base::warn!(partition = %name, "the kept log of a restored partition is missing; copying it from another replica");
+        Ok(Adoption::Lost)
+    }
+
+    /// Deletes the oldest kept logs of the directories that are nearly full. Blocks on the disk.
+    pub(crate) fn evict_kept(&self) {
+        for store in self
+            .logs
+            .stores()
+            .iter()
+            .filter(|store| store.dir().is_online())
+        {
+            let (dir, space) = (store.dir().path(), store.dir().space());
+            let wanted = space
+                .floor()
+                .saturating_mul(2)
+                .saturating_add(EVICTION_MARGIN_BYTES);
+            let lacks_bytes = || self.logs.space(dir).is_ok_and(|now| now.usable < wanted);
+            let mut is_short = store.has_kept() && (space.low_inodes().is_some() || lacks_bytes());
+            while is_short && let Some(log) = store.evict_kept() {
+                dohle_base::warn!(
+                    dir = %dir.display(), topic_id = %log.topic_id, partition = log.partition.0, bytes = log.bytes(),
+                    "deleted a kept log before the end of its grace period, because the disk is nearly full"
+                );
+                is_short = lacks_bytes();
+            }
+        }
+    }
+}
+
+pub(super) fn warn_if_undescribed(finished: io::Result<()>) {
+    if let Err(error) = finished {
+        dohle_base::warn!(%error, "cannot close the kept log of a deleted topic; the next start recovers it");
+    }
+}

@@ -1,0 +1,143 @@
+//! Keeping, reading, adopting and evicting logs, across restarts.
+
+use uuid::Uuid;
+
+use super::*;
+use crate::test_log::{all_batches, append, batch, config, flush};
+use crate::{LogManager, RecoveryProgress};
+use dohle_base::disk::memory::MemStorage;
+use dohle_protocol::record_batch::Batches;
+
+const OLD: TopicId = TopicId(Uuid::from_u128(1));
+const NEW: TopicId = TopicId(Uuid::from_u128(2));
+const KEY: Key = (OLD, PartitionId(0));
+const NOW: TimestampMs = TimestampMs(5);
+
+fn start(storage: &Arc<dyn Storage>) -> (LogManager, Vec<FoundLog>) {
+    let logs = LogManager::open(Arc::clone(storage), vec!["/data".into()]).unwrap();
+    let found = logs.load(&|_| config(), 1, &RecoveryProgress::default());
+    (logs, found.unwrap())
+}
+
+fn name() -> TopicPartition {
+    TopicPartition::new("t", 0)
+}
+
+/// Thirty unflushed records in segments of ten.
+fn filled() -> (Arc<dyn Storage>, LogManager, PartitionLog) {
+    let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+    let (logs, _) = start(&storage);
+    let mut log = logs.stores()[0].make(&name(), OLD, config()).unwrap();
+    for at in 0..30 {
+        if at == 10 || at == 20 {
+            crate::Appender::new(&mut log)
+                .roll_without_append()
+                .unwrap();
+        }
+        append(&mut log, &batch(at, 1, 50));
+    }
+    log.on_high_watermark_updated(Offset(30));
+    (storage, logs, log)
+}
+
+fn offsets(folder: &KeptFolder) -> Vec<i64> {
+    let mut found = Vec::new();
+    loop {
+        let next = found
+            .last()
+            .map_or(folder.log.offsets.start, |last| Offset(last + 1));
+        let batches = folder.read(next).unwrap();
+        if batches.is_empty() {
+            return found;
+        }
+        found.extend(Batches::new(&batches).map(|batch| batch.unwrap().0.base_offset.0));
+    }
+}
+
+#[test]
+fn a_deleted_log_is_kept_and_adopted_whether_or_not_it_was_described_before_a_restart() {
+    for is_described in [true, false] {
+        let (storage, logs, mut log) = filled();
+        logs.stores()[0].keep(&mut log).unwrap();
+        if is_described {
+            logs.stores()[0]
+                .finish_keeping(&mut log, false, NOW)
+                .unwrap();
+        }
+        drop((log, logs));
+        let (logs, found) = start(&storage);
+        let (store, folders) = (&logs.stores()[0], logs.stores()[0].kept(Some(KEY)));
+        assert!(found.is_empty());
+        assert_eq!(offsets(&folders[0]), Vec::from_iter(0..30));
+        let adopt = || store.adopt(KEY, (&name(), NEW), &config()).unwrap();
+        assert!(adopt().is_none());
+        store.prepare_adoption(&folders[0], NEW).unwrap();
+        let mut log = adopt().unwrap().log;
+        append(&mut log, &batch(30, 1, 50));
+        flush(&mut log);
+        assert!(!store.has_kept());
+        drop((log, logs));
+        let (logs, mut found) = start(&storage);
+        let log = &mut found[0].log;
+        assert_eq!((log.topic_id(), all_batches(log).len()), (NEW, 31));
+        // The description of the first deletion does not keep a later one.
+        logs.delete(log, NOW).unwrap();
+        drop((found, logs));
+        assert!(!start(&storage).0.stores()[0].has_kept());
+    }
+}
+
+#[test]
+fn trimmed_records_outlast_their_segments_and_are_linked_once() {
+    let (storage, logs, mut log) = filled();
+    let store = &logs.stores()[0];
+    for end in [3, 7, 15] {
+        log.delete_records_before(Offset(end)).unwrap();
+        store
+            .keep_trimmed(&mut log, Offset(2)..Offset(end), NOW)
+            .unwrap();
+    }
+    store.doom(
+        log.delete_segments(Offset(30), NOW, false)
+            .unwrap()
+            .unwrap(),
+    );
+    store.remove_pending_while(|_| true, || true);
+    drop((log, logs));
+    let (logs, _) = start(&storage);
+    let mut kept = Vec::from_iter(
+        logs.stores()[0]
+            .kept(None)
+            .iter()
+            .flat_map(|own| offsets(own)),
+    );
+    kept.sort_unstable();
+    assert_eq!(kept, Vec::from_iter(2..20));
+}
+
+#[test]
+fn damage_is_an_error_and_only_unpinned_logs_are_evicted() {
+    let (storage, logs, mut log) = filled();
+    let store = &logs.stores()[0];
+    store.keep(&mut log).unwrap();
+    store.finish_keeping(&mut log, false, NOW).unwrap();
+    let folder = &store.kept(None)[0];
+    let file = storage
+        .open(
+            &folder.path.join(file_name(Offset(10), ".log")),
+            OpenMode::Write,
+        )
+        .unwrap();
+    file.write_at(&mut [IoSlice::new(b"x")], 70).unwrap();
+    assert!(
+        folder
+            .read(Offset(10))
+            .unwrap_err()
+            .to_string()
+            .contains("damaged at offset 10")
+    );
+    assert!(store.evict_kept().is_none());
+    folder.set_pinned(false);
+    assert!(store.evict_kept().is_some());
+    assert!(!storage.exists(&folder.path) && store.kept_totals() == (0, 1));
+}

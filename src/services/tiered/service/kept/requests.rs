@@ -1,0 +1,383 @@
+//! The requests between brokers about kept files and offsets, with their handler and their senders.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use crate::topic_restore::loader::replicated;
+use dohle_base::internal_topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE};
+use dohle_base::kept_log::{KeptKind, KeptLog};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
+use dohle_controller::kept_topics::KeptTopic;
+use dohle_host::task::spawn_blocking;
+use dohle_node::Node;
+use dohle_node::peer_requests::{self, PeerError, PeerHandler, PeerRequest, PeerResponse};
+use dohle_tiered_logic::topic_restore::Restore;
+use dohle_tiered_logic::topic_restore::checks::GroupOffsets;
+use dohle_tiered_logic::topic_restore::files::{Origin, Survey};
+use dohle_tiered_logic::{TierKey, sealed};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct KeptRequest {
+    topic_id: String,
+    partition: i32,
+    operation: Operation,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+enum Operation {
+    /// Describes the kept logs of `count` partitions, and the live logs that the broker leads. For a restore, it also keeps snapshots of those.
+    Survey {
+        count: i32,
+        is_deleted: bool,
+        restore: Option<String>,
+    },
+    PrepareAdoption(String),
+    /// The response has the end offset of the kept log that was read.
+    Read {
+        offset: i64,
+        position: (i32, i64),
+    },
+    Offsets,
+}
+
+impl PeerRequest for KeptRequest {
+    const NAME: &'static str = "kept.logs";
+    type Response = Result<i64, String>;
+}
+
+/// Each group's offsets in a deleted topic, and the coordinators' partitions from which they come.
+type Loaded = (GroupOffsets, BTreeSet<PartitionId>);
+
+pub(crate) struct KeptHandler;
+
+impl PeerHandler for KeptHandler {
+    type Request = KeptRequest;
+
+    fn handle(
+        self: Arc<Self>,
+        node: Arc<Node>,
+        request: KeptRequest,
+    ) -> BoxFuture<'static, PeerResponse<Result<i64, String>>> {
+        Box::pin(async move {
+            match serve(node, request).await {
+                Ok((end, payload)) => PeerResponse {
+                    value: Ok(end.0),
+                    payload,
+                },
+                Err(error) => Err(error.to_string()).into(),
+            }
+        })
+    }
+}
+
+fn parse(id: &str) -> io::Result<TopicId> {
+    id.parse().map_err(|_| io::Error::other("invalid topic id"))
+}
+
+async fn serve(node: Arc<Node>, request: KeptRequest) -> io::Result<(Offset, Bytes)> {
+    let key = (parse(&request.topic_id)?, PartitionId(request.partition));
+    let payload = match request.operation {
+        Operation::Survey {
+            count,
+            is_deleted,
+            restore,
+        } => {
+            let restore = restore.as_deref().map(parse).transpose()?;
+            let is_current = |image: &dohle_controller::MetadataImage| {
+                (!is_deleted || image.topic_by_id(key.0).is_none())
+                    && restore.is_none_or(|id| image.has_service_record::<Restore>(&id))
+            };
+            let image = node.metadata_with(is_current).await;
+            is_current(&image)
+                .then_some(())
+                .ok_or_else(|| io::Error::other("its metadata is not current"))?;
+            let indexes = key.1.0..key.1.0.saturating_add(count);
+            sealed::seal(&describe(&node, key.0, indexes, restore.is_some()).await?)
+        }
+        Operation::PrepareAdoption(adopter) => {
+            let adopter = parse(&adopter)?;
+            let prepare = move || {
+                let mut folders = node.partitions.kept(Some(key)).into_iter();
+                let found = folders.find(|(_, folder)| folder.log.kind == KeptKind::Deleted);
+                let (store, folder) = found.ok_or(io::ErrorKind::NotFound)?;
+                store.prepare_adoption(&folder, adopter)
+            };
+            spawn_blocking(prepare).await.map_err(io::Error::other)??;
+            Bytes::new()
+        }
+        Operation::Read {
+            offset,
+            position: (epoch, end),
+        } => {
+            let position = (LeaderEpoch(epoch), Offset(end));
+            let read = move || read_local(&node, key, Some(position), Offset(offset));
+            return spawn_blocking(read).await.map_err(io::Error::other)?;
+        }
+        Operation::Offsets => sealed::seal(&local_offsets(&node, key.0).await),
+    };
+    Ok((Offset::ZERO, payload))
+}
+
+async fn describe(
+    node: &Arc<Node>,
+    topic: TopicId,
+    indexes: Range<i32>,
+    links: bool,
+) -> io::Result<Vec<KeptLog>> {
+    let own = Arc::clone(node);
+    let describe = move || {
+        let (partitions, now) = (&own.partitions, own.now());
+        partitions.rename_deleted();
+        let (mut logs, mut snapshots) = (Vec::new(), Vec::new());
+        for index in indexes.map(PartitionId) {
+            if let Ok(partition) = partitions.by_id(topic, index) {
+                partition.keep_trimmed(partitions.logs(), now)?;
+                let live = partition.with_leader_log(LeaderEpoch::UNKNOWN, |view| match links {
+                    true => partitions
+                        .logs()
+                        .store_of(view.log.directory())?
+                        .keep_snapshot(view.log, now),
+                    false => Ok(view.log.describe(KeptKind::Snapshot, now)),
+                });
+                if let (Ok(log), Ok(reign)) = (live, partition.reign()) {
+                    snapshots.push((partition, reign, log?));
+                }
+            }
+            let folders = partitions.kept(Some((topic, index))).into_iter();
+            let folders = folders.filter(|(_, folder)| folder.log.kind != KeptKind::Snapshot);
+            logs.extend(folders.map(|(_, folder)| folder.log.clone()));
+        }
+        io::Result::Ok((logs, snapshots))
+    };
+    let (mut logs, snapshots) = spawn_blocking(describe).await.map_err(io::Error::other)??;
+    for (partition, reign, log) in snapshots {
+        // A truncation would change the linked files.
+        if links {
+            replicated(&partition, log.offsets.end)
+                .await
+                .map_err(io::Error::other)?;
+        }
+        logs.extend((partition.reign() == Ok(reign)).then_some(log));
+    }
+    Ok(logs)
+}
+
+/// Reads from this broker's kept logs, and also returns the end of the log that it has read. Without a position, only trimmed logs count.
+/// Blocks on the disk.
+pub(crate) fn read_local(
+    node: &Node,
+    key: TierKey,
+    position: Option<(LeaderEpoch, Offset)>,
+    offset: Offset,
+) -> io::Result<(Offset, Bytes)> {
+    let folders = node
+        .partitions
+        .kept(Some(key))
+        .into_iter()
+        .map(|(_, folder)| folder);
+    let folders = folders.filter(|folder| Origin::is_in(position, offset, &folder.log));
+    // Each read of one copy must choose the same log, because its other logs may be compacted further.
+    let rank = |kind| {
+        [KeptKind::Snapshot, KeptKind::Deleted]
+            .iter()
+            .take_while(|own| **own != kind)
+            .count()
+    };
+    let folder = folders.min_by_key(|folder| rank(folder.log.kind));
+    let folder =
+        folder.ok_or_else(|| io::Error::other(format!("it has not kept offset {offset}")))?;
+    Ok((folder.log.offsets.end, folder.read(offset)?.into()))
+}
+
+async fn local_offsets(node: &Node, id: TopicId) -> [Loaded; 2] {
+    let image = node
+        .metadata_with(|image| KeptTopic::exists(image, id))
+        .await;
+    let name = KeptTopic::of(&image, id).map(|kept| kept.definition.name);
+    let (mut groups, mut shares) = (Loaded::default(), Loaded::default());
+    let Some(name) = name else {
+        return [groups, shares];
+    };
+    groups.1.extend(node.groups.loaded_partitions());
+    node.groups.for_each_kept(&name, id, |group, index, value| {
+        let commits = groups.0.0.entry(group.to_owned()).or_default();
+        commits.insert(index, (value.offset, value.metadata.to_string()));
+    });
+    let (starts, loaded) = node.share_coordinators.start_offsets(id);
+    shares.1.extend(loaded);
+    for (key, start) in starts {
+        let commits = shares.0.0.entry(key.group.to_string()).or_default();
+        commits.insert(PartitionId(key.partition), (start, String::new()));
+    }
+    [groups, shares]
+}
+
+/// `None` from a broker of an earlier release.
+async fn send(
+    node: &Node,
+    to: NodeId,
+    key: TierKey,
+    operation: Operation,
+) -> Result<Option<(Offset, Bytes)>, String> {
+    let request = KeptRequest {
+        topic_id: key.0.to_string(),
+        partition: key.1.0,
+        operation,
+    };
+    match timeout(REQUEST_TIMEOUT, peer_requests::send(node, to, &request)).await {
+        Ok(Ok(PeerResponse {
+            value: Ok(end),
+            payload,
+        })) => Ok(Some((Offset(end), payload))),
+        Ok(Ok(PeerResponse {
+            value: Err(error), ..
+        })) => Err(format!("broker {to}: {error}")),
+        Ok(Err(PeerError::Unsupported)) => Ok(None),
+        _ => Err(format!("broker {to} does not respond")),
+    }
+}
+
+fn active_brokers(node: &Node) -> Vec<NodeId> {
+    let image = node.metadata();
+    let unfenced = image.brokers().filter(|broker| !broker.fenced);
+    unfenced.map(|broker| broker.id).collect()
+}
+
+/// The responses of the brokers that are running.
+async fn ask_all(
+    node: &Node,
+    key: TierKey,
+    operation: Operation,
+) -> BTreeMap<NodeId, Option<Bytes>> {
+    let (brokers, mut sent) = (active_brokers(node), Vec::new());
+    for broker in &brokers {
+        sent.push(send(node, *broker, key, operation.clone()));
+    }
+    let responses = brokers.into_iter().zip(join_all(sent).await);
+    let responses = responses.filter_map(|(broker, response)| {
+        let response = response
+            .inspect_err(|error| dohle_base::debug!(%error, "a request for kept files failed"));
+        Some((broker, response.ok()?.map(|(_, payload)| payload)))
+    });
+    responses.collect()
+}
+
+/// Surveys `count` partitions from `key` on. With `restore`, the leaders of a live topic keep snapshots for it.
+pub(crate) async fn survey(
+    node: &Node,
+    key: TierKey,
+    count: usize,
+    restore: Option<TopicId>,
+) -> Vec<Survey> {
+    let operation = Operation::Survey {
+        count: i32::try_from(count).unwrap_or(i32::MAX),
+        is_deleted: node.metadata().topic_by_id(key.0).is_none(),
+        restore: restore.map(|id| id.to_string()),
+    };
+    let mut surveys = vec![Survey::new(); count];
+    for (broker, payload) in ask_all(node, key, operation).await {
+        let logs = payload.map_or(Ok(Vec::new()), |payload| {
+            sealed::open::<Vec<KeptLog>>("survey", &payload)
+        });
+        let Ok(logs) = logs else { continue };
+        surveys
+            .iter_mut()
+            .for_each(|survey| drop(survey.insert(broker, Vec::new())));
+        for log in logs {
+            let at = usize::try_from(log.partition.0 - key.1.0).ok();
+            if let Some(survey) = at.and_then(|at| surveys.get_mut(at)) {
+                survey.entry(broker).or_default().push(log);
+            }
+        }
+    }
+    surveys
+}
+
+/// Returns the brokers that have prepared their log of `key` for the topic `adopter`.
+pub(crate) async fn prepare_adoption(
+    node: &Node,
+    brokers: &[NodeId],
+    key: TierKey,
+    adopter: TopicId,
+) -> Vec<NodeId> {
+    let mut sent = Vec::new();
+    for broker in brokers {
+        sent.push(send(
+            node,
+            *broker,
+            key,
+            Operation::PrepareAdoption(adopter.to_string()),
+        ));
+    }
+    let responses = brokers.iter().zip(join_all(sent).await);
+    let prepared = responses.filter(|(_, response)| matches!(response, Ok(Some(_))));
+    prepared.map(|(broker, _)| *broker).collect()
+}
+
+/// The batches from the one with `offset` on, from any broker that has them. If there are none, the records continue at the returned offset.
+pub(crate) async fn read(
+    node: &Node,
+    origin: &Origin,
+    index: PartitionId,
+    offset: Offset,
+) -> Result<(Offset, Bytes), String> {
+    let mut brokers = active_brokers(node);
+    brokers.retain(|broker| {
+        *broker != origin.broker && !(origin.is_compacted && offset >= origin.start)
+    });
+    brokers.insert(0, origin.broker);
+    let (position, mut errors) = ((origin.position.0.0, origin.position.1.0), Vec::new());
+    if brokers.len() > 1 && !node.metadata().is_active(origin.broker) {
+        brokers.rotate_left(1);
+    }
+    for broker in brokers {
+        let operation = Operation::Read {
+            offset: offset.0,
+            position,
+        };
+        match send(node, broker, (origin.topic_id, index), operation).await {
+            Ok(Some(read)) => return Ok(read),
+            Ok(None) => {}
+            Err(error) => errors.push(error),
+        }
+    }
+    Err(format!("cannot read the kept files: {}", errors.join("; ")))
+}
+
+/// The offsets of the consumer groups and of the share groups in a deleted topic. `None` unless all coordinators have responded.
+pub(crate) async fn offsets(node: &Node, id: TopicId) -> Option<[GroupOffsets; 2]> {
+    let mut all = [Loaded::default(), Loaded::default()];
+    for payload in ask_all(node, (id, PartitionId(0)), Operation::Offsets)
+        .await
+        .into_values()
+        .flatten()
+    {
+        for (all, (offsets, loaded)) in all
+            .iter_mut()
+            .zip(sealed::open::<[Loaded; 2]>("offsets", &payload).ok()?)
+        {
+            for (group, commits) in offsets.0 {
+                all.0.0.entry(group).or_default().extend(commits);
+            }
+            all.1.extend(loaded);
+        }
+    }
+    let image = node.metadata();
+    let mut topics = [CONSUMER_OFFSETS, SHARE_GROUP_STATE].into_iter().zip(&all);
+    let is_complete = topics.all(|(name, (_, loaded))| {
+        image
+            .topic(name)
+            .is_none_or(|topic| topic.partition_count() == loaded.len())
+    });
+    is_complete.then(|| all.map(|(offsets, _)| offsets))
+}

@@ -1,0 +1,560 @@
+//! The restore of a topic from the files that its replicas have kept. `dohle_tiered_logic::topic_restore::files` plans each partition.
+//!
+//! A deleted topic that returns as it was adopts its directories, and copies nothing. In every other case, the new leaders copy the batches from the
+//! brokers that keep them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::Restorer;
+use super::api::{Preview, Restorable, Wanted};
+use super::backup_plan::describe;
+use super::loader::{Loader, local};
+use super::preview::{Visibility, limited, retention_problem, span};
+use super::tasks::{Failure, fatal};
+use crate::kept::{periods, requests};
+use dohle_base::types::{NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicId};
+use dohle_controller::MetadataImage;
+use dohle_controller::kept_topics::{
+    DELETION_GRACE_OPTION, DeletionPeriod, KeptPartition, KeptTopic, Trims,
+};
+use dohle_controller::tiers::cluster_directory;
+use dohle_controller::topic_restore::Holders;
+use dohle_explain::listed;
+use dohle_partition_driver::partition::Partition;
+use dohle_protocol::record_batch::BatchHeader;
+use dohle_tiered_logic::topic_restore::files::{
+    Choice, Origin, Survey, choose, closing_batches, is_hopeless,
+};
+use dohle_tiered_logic::topic_restore::merge::Appending;
+use dohle_tiered_logic::topic_restore::staged::{StagedLog, batches_before, raise_epochs};
+use dohle_tiered_logic::topic_restore::starting_point::History;
+use dohle_tiered_logic::topic_restore::{Part, Restore, Source};
+use dohle_tiered_logic::{ErrorKind, TierError, TierKey};
+
+/// How long a preview waits for the backup to copy kept files.
+const BACKUP_WAIT: Duration = Duration::from_secs(20);
+const BACKUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What the brokers have of one partition.
+struct Found {
+    index: PartitionId,
+    survey: Survey,
+    /// `None` for a live topic.
+    deleted: Option<KeptPartition>,
+    /// The first offset in the remote tier, if that has records.
+    tier_start: Option<Offset>,
+}
+
+impl Found {
+    fn choice(&self) -> Option<Choice<'_>> {
+        choose(&self.survey, self.deleted.as_ref())
+    }
+
+    /// Why the files may lack records of the partition.
+    fn problem(&self, image: &MetadataImage) -> Option<String> {
+        let (choice, index) = (self.choice(), self.index);
+        let cause = match (&choice, &self.deleted) {
+            (Some(choice), _) if choice.is_complete => {
+                let tiered = self.tier_start?..choice.start;
+                return (!tiered.is_empty()).then(|| {
+                    format!(
+                        "partition {index}: {} were only in the remote tier",
+                        span(&tiered)
+                    )
+                });
+            }
+            (_, None) => "its leader does not respond".to_owned(),
+            (_, Some(deleted)) => {
+                let is_absent = |broker: &&NodeId| {
+                    !self.survey.contains_key(broker) && image.broker(**broker).is_some()
+                };
+                let absent = Vec::from_iter(
+                    deleted
+                        .in_sync
+                        .iter()
+                        .filter(is_absent)
+                        .map(NodeId::to_string),
+                );
+                match absent.is_empty() {
+                    true => "no in-sync replica has kept its files, because of a full or lost disk or an earlier release".to_owned(),
+                    false => format!("the in-sync replicas that may have its files are not running; start broker {}", listed(&absent)),
+                }
+            }
+        };
+        let remaining = choice.map_or(String::new(), |own| {
+            format!(
+                ". Broker {} has the records before offset {}",
+                own.broker, own.log.offsets.end
+            )
+        });
+        Some(format!("partition {index}: {cause}{remaining}"))
+    }
+
+    /// The trims whose records the brokers still have. Old ones could bring back the deleted keys of a compacted topic.
+    fn history(
+        &self,
+        image: &MetadataImage,
+        id: TopicId,
+        tombstones_since: TimestampMs,
+    ) -> History {
+        let Some(choice) = self.choice() else {
+            return History::default();
+        };
+        let (earliest, Trims(mut trims)) = (
+            choice.earliest(&self.survey),
+            Trims::of(image, (id, self.index)),
+        );
+        trims.retain(|trim| {
+            trim.period_ms > 0 && (choice.log.cleaned.is_none() || trim.times.0 >= tombstones_since)
+        });
+        let deletions = trims
+            .iter()
+            .map(|trim| (trim.times.1, trim.offsets.start.max(earliest)));
+        History {
+            current: choice.start..choice.log.offsets.end,
+            deletions: deletions.collect(),
+            ..History::default()
+        }
+    }
+}
+
+impl Restorer {
+    /// Surveys `count` partitions from `key` on. With `restore`, a live partition's log is kept for that restore.
+    async fn find_files(&self, key: TierKey, count: usize, restore: Option<TopicId>) -> Vec<Found> {
+        let image = self.node.metadata();
+        let kept = KeptTopic::of(&image, key.0);
+        let surveys = requests::survey(&self.node, key, count, restore).await;
+        let found = (key.1.0..)
+            .map(PartitionId)
+            .zip(surveys)
+            .map(|(index, survey)| {
+                let deleted = kept
+                    .as_ref()
+                    .and_then(|kept| kept.partition(index))
+                    .cloned();
+                let head = image.tier((key.0, index)).filter(|head| !head.is_retired);
+                let tier = deleted
+                    .as_ref()
+                    .map_or(head.map(|head| head.start..head.end()), |own| {
+                        own.tier.clone()
+                    });
+                Found {
+                    index,
+                    survey,
+                    deleted,
+                    tier_start: tier.filter(|tier| !tier.is_empty()).map(|tier| tier.start),
+                }
+            });
+        found.collect()
+    }
+
+    async fn find_all_files(&self, source: &Source) -> Vec<Found> {
+        self.find_files(
+            (source.id, PartitionId(0)),
+            source.definition.epochs.len(),
+            None,
+        )
+        .await
+    }
+
+    pub(super) async fn list_files(&self, source: &Source) -> Restorable {
+        let (found, image) = (self.find_all_files(source).await, self.node.metadata());
+        let logs = found.iter().map(|own| {
+            let choice = own.choice();
+            let segments = choice
+                .iter()
+                .flat_map(|choice| choice.segments(&own.survey, choice.earliest(&own.survey)));
+            let (bytes, time) = segments.fold((0, None), |(bytes, time), segment| {
+                (bytes + segment.bytes, time.max(Some(segment.written)))
+            });
+            (
+                bytes,
+                time.filter(|time| *time > TimestampMs::NONE),
+                own.problem(&image),
+            )
+        });
+        let mut listed = self.restorable(source, logs.collect());
+        // The records of a live topic's trims leave in turn, the last ones at this time.
+        let trims = found.iter().filter(|_| source.deleted_at.is_none());
+        let trims = trims.flat_map(|own| Trims::of(&image, (source.id, own.index)).0);
+        let rule = periods::of_files(&self.node, &image);
+        let ends = trims.map(|trim| {
+            trim.times
+                .1
+                .0
+                .saturating_add(rule.period_ms(trim.period_ms))
+        });
+        listed.expiry_time = listed.expiry_time.or(ends.max());
+        listed
+    }
+
+    /// Plans a restore from files, unless the backup serves it better. Returns whether it has.
+    pub(super) async fn examine_files(
+        &self,
+        wanted: &Wanted,
+        visible: Visibility,
+        restore: &mut Restore,
+        preview: &mut Preview,
+    ) -> Result<bool, String> {
+        let (image, source, now) = (
+            self.node.metadata(),
+            restore.source.clone(),
+            self.node.now(),
+        );
+        let is_in_bucket = self.is_in_bucket(&source);
+        let is_plain_undo = source.cluster == cluster_directory(&image)
+            && KeptTopic::of(&image, source.id).is_some_and(|kept| kept.period_ms > 0)
+            && restore.replaces.is_none()
+            && wanted.deleted_since.is_none();
+        if is_in_bucket && !is_plain_undo {
+            return Ok(false);
+        }
+        let (found, config) = (self.find_all_files(&source).await, self.config_of(restore));
+        let problems = limited(Vec::from_iter(
+            found.iter().filter_map(|own| own.problem(&image)),
+        ));
+        let tombstones_since = match wanted.skip_missing {
+            true => TimestampMs::NONE,
+            false => TimestampMs(now.0.saturating_sub(config.delete_retention_ms)),
+        };
+        let mut histories = Vec::from_iter(
+            found
+                .iter()
+                .map(|own| own.history(&image, source.id, tombstones_since)),
+        );
+        let obstacle = self.files_obstacle(&image, restore);
+        let is_empty = histories.iter().all(|own| own.current.is_empty());
+        if is_in_bucket && (is_empty || !problems.is_empty() || obstacle.is_some()) {
+            return Ok(false);
+        }
+        let point = self.starting_point(wanted, restore, &mut histories);
+        describe(&histories, point, preview);
+        preview.obstacles.extend(obstacle);
+        match wanted.skip_missing {
+            true => preview.warnings.extend(problems),
+            false => preview.obstacles.extend(problems.into_iter().map(|problem| {
+                format!("the kept files are incomplete: {problem}. To restore the remaining records, add --skip-missing")
+            })),
+        }
+        let parts = Vec::from_iter(found.iter().zip(&histories).map(|(own, history)| {
+            let part = own
+                .choice()
+                .map(|choice| choice.part(&own.survey, history.start(point), &config, now));
+            part.unwrap_or_else(|| Part::new(StagedLog::empty(0, Offset::ZERO)))
+        }));
+        let unavailable = found.iter().zip(&histories).filter_map(|(own, history)| {
+            let (trim, start) = (history.trim.as_ref()?, history.start(point));
+            let lacking = trim.offsets.start..start.min(trim.offsets.end);
+            let earliest = history.deletions.iter().map(|(_, first)| *first).min().unwrap_or(history.current.start);
+            (!lacking.is_empty() && lacking.start < earliest).then(|| {
+                format!("partition {}: the deleted {} cannot be restored. Their files are gone, or their tombstones may have expired", own.index, span(&(lacking.start..earliest.min(lacking.end))))
+            })
+        });
+        preview.warnings.extend(limited(unavailable.collect()));
+        let (total, expiring) = parts.iter().fold((0, 0), |(total, expiring), part| {
+            (total + part.bytes(), expiring + part.expiring_bytes)
+        });
+        match retention_problem(visible.configs.then_some(&config), restore, expiring, total) {
+            Ok(warning) => preview.warnings.extend(warning),
+            Err(obstacle) => preview.obstacles.push(obstacle),
+        }
+        restore.offsets = parts
+            .iter()
+            .map(|part| part.log.start..part.log.records_end)
+            .collect();
+        (restore.reads_files, restore.total_bytes) = (true, 2 * total);
+        preview.source = self.restorable(&source, vec![(total, None, None)]);
+        preview.offsets = restore
+            .offsets
+            .iter()
+            .map(|own| (own.start.0, own.end.0))
+            .collect();
+        (preview.reads_files, preview.local_bytes) = (true, total);
+        Ok(true)
+    }
+
+    fn files_obstacle(&self, image: &MetadataImage, restore: &Restore) -> Option<String> {
+        let is_enabled = periods::period_ms(&self.node, image) > 0;
+        let mut active = image
+            .brokers()
+            .filter(|broker| broker.is_active() && is_enabled);
+        if let Some(broker) =
+            active.find(|broker| !DeletionPeriod::is_published_by(image, broker.id))
+        {
+            return Some(format!(
+                "broker {} has just started, or runs an earlier release; retry, or finish the upgrade first",
+                broker.id
+            ));
+        }
+        let old = image.topic_by_id(restore.replaces?)?;
+        let keeps_records = restore.merges || old.id == restore.source.id;
+        let mut heads = old
+            .partitions()
+            .filter_map(|(index, _)| image.tier((old.id, index)));
+        if restore.merges && heads.any(|head| head.live_list().is_some()) {
+            return Some(format!(
+                "topic {} has tiered records, which cannot follow records from kept files; restore under another name with --as",
+                old.name
+            ));
+        }
+        (keeps_records && !is_enabled).then(|| {
+            format!("the replicas must keep the records of topic {} while it is replaced; set {DELETION_GRACE_OPTION} again", old.name)
+        })
+    }
+
+    /// Waits until the backup has the deleted records that only the replicas had. Returns a warning if the operator accepts their absence.
+    pub(super) async fn await_kept_files(
+        &self,
+        restore: &Restore,
+    ) -> Result<Option<String>, String> {
+        let (source, started) = (&restore.source, Instant::now());
+        loop {
+            let image = self.node.metadata();
+            let deleted = KeptTopic::of(&image, source.id)
+                .map(|kept| kept.unsaved)
+                .unwrap_or_default();
+            let is_unsaved = |index: &PartitionId| match source.deleted_at {
+                Some(_) => deleted.contains(index),
+                None => Trims::of(&image, (source.id, *index))
+                    .0
+                    .iter()
+                    .any(|trim| trim.is_unsaved),
+            };
+            let unsaved = restore.partitions().find(is_unsaved);
+            let Some(index) = unsaved.filter(|_| source.cluster == cluster_directory(&image))
+            else {
+                return Ok(None);
+            };
+            if started.elapsed() >= BACKUP_WAIT {
+                let problem = format!(
+                    "the backup has not copied all deleted records of partition {index} from its replicas yet"
+                );
+                return match restore.skips_missing {
+                    true => Ok(Some(problem)),
+                    false => Err(format!(
+                        "{problem}. Start any replicas that are down, see `dohle explain`, and retry. To restore the remaining records, add --skip-missing"
+                    )),
+                };
+            }
+            tokio::time::sleep(BACKUP_POLL_INTERVAL).await;
+        }
+    }
+
+    /// The task `Copy` of a restore from files.
+    pub(super) async fn plan_files(
+        &self,
+        (id, index): TierKey,
+        restore: &Restore,
+    ) -> Result<Part, Failure> {
+        let (source, image) = ((restore.source.id, index), self.node.metadata());
+        let min_epoch = restore.min_epoch.unwrap_or_default();
+        let mut part = Part::new(StagedLog::empty(0, Offset::ZERO));
+        part.log.last_epoch = min_epoch;
+        let exists =
+            usize::try_from(index.0).is_ok_and(|at| at < restore.source.definition.epochs.len());
+        let Some(found) = self
+            .find_files(source, usize::from(exists), Some(id))
+            .await
+            .pop()
+        else {
+            return Ok(part);
+        };
+        if let Some(problem) = found.problem(&image).filter(|_| !restore.skips_missing) {
+            let is_registered = |broker| image.broker(broker).is_some();
+            let is_final = match &found.deleted {
+                Some(deleted) => {
+                    found.choice().is_some_and(|own| own.is_complete)
+                        || is_hopeless(&found.survey, deleted, is_registered)
+                }
+                None => image.topic_by_id(source.0).is_none() || found.choice().is_some(),
+            };
+            return Err(if is_final {
+                fatal(format!("{problem}. Nothing was changed"))
+            } else {
+                problem.into()
+            });
+        }
+        let Some(choice) = found.choice() else {
+            part.notes.push("no broker has kept its files".to_owned());
+            return Ok(part);
+        };
+        let planned = restore.planned(index).start;
+        let start = planned.max(choice.earliest(&found.survey));
+        part = choice.part(
+            &found.survey,
+            start,
+            &self.config_of(restore),
+            self.node.now(),
+        );
+        part.log.last_epoch = part.log.last_epoch.max(min_epoch);
+        part.notes.extend(
+            (start > planned)
+                .then(|| format!("{} expired during the restore", span(&(planned..start)))),
+        );
+        part.notes.extend((!choice.is_complete).then(|| {
+            format!(
+                "it ends at offset {}, and may lack newer records",
+                part.log.records_end
+            )
+        }));
+        if let (Some(deleted), Some(files)) = (&found.deleted, &mut part.files)
+            && restore.may_adopt()
+            && start >= choice.start
+        {
+            files.holders = Holders {
+                replicas: deleted.replicas.clone(),
+                adopters: requests::prepare_adoption(&self.node, &choice.equals, source, id).await,
+            };
+        }
+        Ok(part)
+    }
+
+    /// Adds the closed partition of the topic `old` to `part`.
+    pub(super) async fn merge_files(
+        &self,
+        (id, index): TierKey,
+        restore: &Restore,
+        old: TopicId,
+        mut part: Part,
+    ) -> Result<Part, TierError> {
+        let found = self.find_files((old, index), 1, Some(id)).await;
+        let choice = found.first().and_then(Found::choice);
+        let choice = choice.ok_or_else(|| local("the existing topic's leader has changed"))?;
+        if let Some(problem) = found
+            .first()
+            .and_then(|own| own.problem(&self.node.metadata()))
+        {
+            return Err(TierError::new(ErrorKind::Missing, problem));
+        }
+        let (origin, config) = (
+            Origin::of(choice.broker, choice.log),
+            self.config_of(restore),
+        );
+        // Compaction would remove records without a key.
+        let mut next = origin.start;
+        while config.cleanup_policy.compact && next < origin.position.1 {
+            next = self
+                .read_shifted((&origin, index), &part.log, (next, 0), true)
+                .await?
+                .0;
+        }
+        let existing = choice.part(&Survey::new(), origin.start, &config, self.node.now());
+        part.expiring_bytes += existing.expiring_bytes;
+        part.merge_files(choice.broker, choice.log);
+        Ok(part)
+    }
+
+    /// Reads the replaced topic's batches from `offset` on, and adds `shift` to their offsets. Also returns the next offset to read.
+    async fn read_shifted(
+        &self,
+        (origin, index): (&Origin, PartitionId),
+        log: &StagedLog,
+        (offset, shift): (Offset, i64),
+        needs_keys: bool,
+    ) -> Result<(Offset, Bytes), TierError> {
+        let (end, batches) = requests::read(&self.node, origin, index, offset)
+            .await
+            .map_err(local)?;
+        let log = StagedLog {
+            end: offset.plus(shift),
+            ..log.clone()
+        };
+        let mut appending =
+            Appending::new(String::new(), 0, log, offset).with_compaction(needs_keys);
+        let first = appending.add(batches_before(&batches, origin.position.1))?;
+        let next = if batches.is_empty() {
+            end
+        } else {
+            appending.next_offset()
+        };
+        let shifted = first.or(appending.finish().1);
+        Ok((
+            next,
+            shifted.map(|(_, batches)| batches).unwrap_or_default(),
+        ))
+    }
+
+    /// The task `Load` of a restore from files. An adopted log only needs its abort markers.
+    pub(super) async fn append_files(
+        &self,
+        partition: &Arc<Partition>,
+        restore: &Restore,
+        part: &mut Part,
+        bytes: &AtomicU64,
+    ) -> Result<(), TierError> {
+        let (Some(files), log, index) = (&part.files, &mut part.log, partition.index) else {
+            return Ok(());
+        };
+        let mut loader = Loader::new(partition, log.start).await?;
+        let mut next = loader.end.max(log.start);
+        while next < log.records_end {
+            let (end, batches) = requests::read(&self.node, &files.origin, index, next)
+                .await
+                .map_err(local)?;
+            let mut batches = batches_before(&batches, log.records_end).to_vec();
+            // DeleteRecords can start a log in the middle of a batch.
+            let first = BatchHeader::parse(&batches).map_or(log.start, |first| first.base_offset);
+            loader.begin_at(&self.node, first.min(log.start)).await?;
+            raise_epochs(&mut batches, restore.min_epoch.unwrap_or_default());
+            let (is_empty, previous) = (batches.is_empty(), loader.end);
+            loader.append_paced(batches.into()).await?;
+            if !is_empty && loader.end == previous {
+                return Err(local(format!("cannot append the batch at offset {next}")));
+            }
+            next = if is_empty { end } else { loader.end };
+            bytes.store(partition.offsets().size_bytes, Relaxed);
+        }
+        loader.begin_at(&self.node, log.start).await?;
+        let producers = || {
+            partition
+                .producers()
+                .map_err(|code| local(code.to_string()))
+        };
+        let restored_end = log.appended.map_or(log.end, |appended| appended.start);
+        if loader.end <= restored_end {
+            let open = producers()?
+                .into_iter()
+                .filter(|(_, own)| own.current_txn_first_offset.is_some());
+            let open = open.map(|(id, own)| (id, own.epoch)).collect();
+            loader
+                .append(
+                    closing_batches(open, loader.end..restored_end, log.last_epoch, restore.time)
+                        .into(),
+                )
+                .await?;
+        }
+        if let Some((origin, appended)) = files.merged.as_ref().zip(log.appended) {
+            let mut next = loader.end.plus(-appended.shift);
+            while next < origin.position.1 {
+                let batches;
+                (next, batches) = self
+                    .read_shifted((origin, index), log, (next, appended.shift), false)
+                    .await?;
+                loader.append_paced(batches).await?;
+            }
+        }
+        // A new leader with the whole log must learn its start offset too.
+        loader
+            .append(
+                closing_batches(
+                    Vec::new(),
+                    loader.end..log.end,
+                    log.last_epoch,
+                    restore.time,
+                )
+                .into(),
+            )
+            .await?;
+        log.end = loader.end;
+        log.highest_producer = producers()?
+            .iter()
+            .map(|(id, _)| *id)
+            .max()
+            .unwrap_or(ProducerId::NONE);
+        Ok(())
+    }
+}
