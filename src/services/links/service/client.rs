@@ -55,7 +55,9 @@ fn read_options(file: &str, wanted: &[(String, u16)]) -> Result<Vec<(String, Str
         return Err("not a regular file, or larger than 1 MiB".to_owned());
     }
     let pairs = config::client_options(Path::new(file)).map_err(|error| error.to_string())?;
-    let named = pairs.iter().rfind(|(name, _)| name == "bootstrap.servers");
+    let named = pairs
+        .iter()
+        .rfind(|(name, _)| name == "bootstrap.servers" || name == "metadata.broker.list");
     match named.is_some_and(|(_, named)| servers(named).is_ok_and(|named| named == wanted)) {
         true => Ok(pairs),
         false => Err("bootstrap.servers is missing, or names another cluster".to_owned()),
@@ -188,10 +190,12 @@ mod tests {
             refused.contains("must contain bootstrap.servers=a:1"),
             "{refused}"
         );
-        std::fs::write(&file, format!("{login}bootstrap.servers=a:1")).unwrap();
-        assert!(connect(&link("a:1")).is_ok());
-        let refused = connect(&link("b:1")).unwrap_err();
-        assert!(!refused.contains("hush"), "{refused}");
+        for option in ["bootstrap.servers", "metadata.broker.list"] {
+            std::fs::write(&file, format!("{login}{option}=a:1")).unwrap();
+            assert!(connect(&link("a:1")).is_ok(), "{option}");
+            let refused = connect(&link("b:1")).unwrap_err();
+            assert!(!refused.contains("hush"), "{refused}");
+        }
         let device = Link {
             command_config: Some("/dev/null".to_owned()),
             ..link("a:1")
