@@ -28,10 +28,10 @@ impl LinkedTopic {
 }
 
 fn is_wanted(image: &MetadataImage, link: &Link, wanted: &TopicPattern, topic: &str) -> bool {
-    // Kafka does not flag its tiered storage metadata as internal, nor Redpanda its own topics.
+    // Kafka does not flag its tiered storage metadata as internal, nor Redpanda its own topics. A user's own pattern may select the latter.
     let is_internal = !dohle_base::internal_topics::may_be_mirrored(topic)
         || topic == "__remote_log_metadata"
-        || topic.starts_with("_redpanda.");
+        || (topic.starts_with("_redpanda.") && link.topics == ".*");
     !is_internal && wanted.matches(topic) && !image.links().was_deleted(&link.name, topic)
 }
 
@@ -151,6 +151,21 @@ mod tests {
             let link = Link::new("old", "old:9092", topics);
             assert_eq!(news(&image, &link, &source), []);
             assert_eq!(absent(&image, &link, &source), Absent::default());
+        }
+    }
+
+    #[test]
+    fn only_the_default_pattern_skips_redpandas_own_topics() {
+        let image = cluster_of(&[(1, None)]);
+        let source = [SourceTopic {
+            name: "_redpanda.audit_log".to_owned(),
+            id: TopicId(Uuid::from_u128(7)),
+            epochs: vec![LeaderEpoch(0)],
+            replicas: 1,
+        }];
+        for (topics, mirrored) in [(".*", 0), ("_redpanda.*", 1)] {
+            let link = Link::new("old", "old:9092", topics);
+            assert_eq!(news(&image, &link, &source).len(), mirrored, "{topics}");
         }
     }
 
