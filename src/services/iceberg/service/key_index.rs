@@ -14,7 +14,7 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use dohle_base::disk::LogDir;
+use dohle_base::disk::{LogDir, Refused};
 use dohle_base::memory::{self, Lease, Purpose};
 use dohle_iceberg_logic::{IndexValue, KeyHash, KeyIndex, Result, TableError};
 
@@ -71,7 +71,7 @@ impl DiskIndex {
         }
     }
 
-    /// The index then leaves the directory's minimum free space to producers.
+    /// The index then stops writing when the coordinators do. If it stopped earlier, retention could delete records that the table still lacks.
     pub fn in_log_dir(dir: Arc<LogDir>) -> Self {
         let mut index = Self::new(dir.path().to_owned());
         index.directory.log_dir = Some(dir);
@@ -210,8 +210,8 @@ impl Run {
 
     fn write_block(&mut self, directory: &Directory) -> io::Result<()> {
         let mut log_dir = directory.log_dir.iter();
-        if log_dir.any(|dir| !dir.space().claim_for_copy(BLOCK_BYTES as u64)) {
-            let cause = "the log directory is too close to its minimum free space";
+        if log_dir.any(|dir| dir.space().refused() == Refused::CoordinatorsToo) {
+            let cause = "the log directory is far below its minimum free space";
             return Err(io::Error::new(io::ErrorKind::StorageFull, cause));
         }
         let file = match &mut self.file {

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use dohle_base::disk::MinFree;
+use dohle_base::disk::storage::Space;
 
 use super::*;
 
@@ -131,4 +134,23 @@ fn a_hundred_million_keys() {
         );
     }
     assert!(bytes < 5_000_000 && files <= 10);
+}
+
+#[test]
+fn the_index_writes_down_to_half_of_the_minimum_free_space() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = Arc::new(LogDir::new(root.path().to_owned(), Arc::default()));
+    let min_free = MinFree {
+        bytes: 1000,
+        percent: -1.0,
+    };
+    for (usable, is_written) in [(1001, true), (500, true), (499, false)] {
+        let space = Space {
+            total: 10_000,
+            usable,
+        };
+        dir.space().look(space, min_free, Duration::ZERO);
+        let mut index = DiskIndex::in_log_dir(Arc::clone(&dir));
+        assert_eq!(index.set(&rows(1, 0..2000)).is_ok(), is_written, "{usable}");
+    }
 }
