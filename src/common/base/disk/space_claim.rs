@@ -2,7 +2,7 @@
 //!
 //! The size of a copy is unknown beforehand, so each write is checked against the current free space. The work stops short of the next threshold
 //! at which other writers would be rejected (see `free_space`). On a disk that is already below a threshold it may still run, because it may be
-//! what frees the disk.
+//! what frees the disk. A repair, whose size is known, may also cross the threshold for producers if it fits only then.
 
 use std::io;
 use std::path::Path;
@@ -20,6 +20,15 @@ pub struct SpaceClaim {
 
 impl SpaceClaim {
     pub fn begin(storage: &Arc<dyn Storage>, dir: &Arc<Path>) -> io::Result<Self> {
+        Self::begin_repair(storage, dir, 0)
+    }
+
+    /// For a copy of about `bytes` that matters more than a pause of the producers.
+    pub fn begin_repair(
+        storage: &Arc<dyn Storage>,
+        dir: &Arc<Path>,
+        bytes: u64,
+    ) -> io::Result<Self> {
         let space = match storage.space(dir) {
             Err(error) if error.kind() == io::ErrorKind::Unsupported => None,
             space => Some(space?).filter(|space| space.total > 0),
@@ -27,7 +36,8 @@ impl SpaceClaim {
         Ok(Self {
             storage: Arc::clone(storage),
             dir: Arc::clone(dir),
-            keep_bytes: space.map(|space| keep_bytes(space.usable, storage.min_free_bytes(dir))),
+            keep_bytes: space
+                .map(|space| keep_for_repair(space.usable, storage.min_free_bytes(dir), bytes)),
         })
     }
 
@@ -56,6 +66,17 @@ fn keep_bytes(usable: u64, floor: u64) -> u64 {
     threshold + (usable - threshold) / 8
 }
 
+/// Stops short of half the floor instead, if the copy fits only then, and producers can resume once the original is deleted.
+fn keep_for_repair(usable: u64, floor: u64, bytes: u64) -> u64 {
+    let (usual, least) = (keep_bytes(usable, floor), keep_bytes(usable, floor / 2));
+    let fits = |keep: u64| usable >= keep.saturating_add(bytes);
+    let producers_resume = usable >= floor.saturating_add(floor / 8);
+    match !fits(usual) && fits(least) && producers_resume {
+        true => least,
+        false => usual,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -72,6 +93,24 @@ mod tests {
             (800, 0, 100),
         ] {
             assert_eq!(keep_bytes(usable, floor), keep, "{usable} {floor}");
+        }
+    }
+
+    #[test]
+    fn a_repair_crosses_the_floor_only_if_that_lets_it_finish() {
+        for (usable, bytes, keep) in [
+            (1800, 0, 1100),
+            (1800, 700, 1100),
+            (1800, 1000, 662),
+            (1800, 1200, 1100),
+            (1080, 200, 1010),
+            (900, 400, 550),
+        ] {
+            assert_eq!(
+                keep_for_repair(usable, 1000, bytes),
+                keep,
+                "{usable} {bytes}"
+            );
         }
     }
 }

@@ -60,7 +60,11 @@ impl<'a> Target<'a> {
             index_interval,
             file: storage.open(&segment.path(&format!(".log{CLEANED}")), OpenMode::Create)?,
             segment,
-            space: SpaceClaim::begin(storage, dir)?,
+            space: SpaceClaim::begin_repair(
+                storage,
+                dir,
+                u64::from(original.blocks.end().position),
+            )?,
             buffer: Vec::new(),
             written: 0,
             aborted: original.aborted.clone().unwrap_or_default(),
