@@ -13,7 +13,8 @@ use super::listener::Listener;
 use super::settings::{Setting, Settings};
 use super::value::OptionValue as _;
 use super::{
-    Origin, Warning, WarningKind, broker, escapes, image_users, jaas_file, kafka_only, security,
+    BrokerConfig, ClientAuth, Origin, Warning, WarningKind, broker, escapes, guarded_variables,
+    image_users, jaas_file, kafka_only, security,
 };
 use crate::cold::ColdSort;
 use crate::legacy;
@@ -167,7 +168,7 @@ pub(super) fn options(
             match value.trim().to_ascii_lowercase().as_str() {
                 "" => {}
                 "required" | "requested" | "none" => {
-                    client_auth.push((option, value.trim().to_owned()))
+                    client_auth.push((option, value.trim().to_ascii_lowercase()))
                 }
                 // Clients use the same name for a boolean.
                 _ => found.unknown.push(variable.to_owned()),
@@ -243,6 +244,33 @@ fn client_auth_option(name: &str) -> Option<String> {
         "listener.name.{}.{OPTION}",
         listener.to_ascii_lowercase()
     ))
+}
+
+/// A listener without a trust store cannot request certificates. If only Bitnami's variable asks for that, the listener still opens: it accepts clients
+/// without a certificate either way. `defaulted` are the options that `FromEnvironment::defaults` has set.
+pub(super) fn drop_unverifiable_requests(config: &mut BrokerConfig, defaulted: &[&str]) {
+    const OPTION: &str = "ssl.client.auth";
+    for listener in guarded_variables::tls_ports(config) {
+        let own = format!("listener.name.{}.{OPTION}", listener.to_ascii_lowercase());
+        let source = match config.own_of(&listener).contains_key(OPTION) {
+            true => own.as_str(),
+            false => OPTION,
+        };
+        let options = config.for_listener(&listener, None);
+        let certificates = options.ssl_truststore_certificates.as_ref();
+        let has_trust_store = options.ssl_truststore_location.is_some()
+            || certificates.is_some_and(|pem| !pem.text().is_empty());
+        if options.ssl_client_auth == ClientAuth::Requested
+            && !has_trust_store
+            && defaulted.contains(&source)
+            && config.set_static(&own, "none", Origin::Environment).is_ok()
+        {
+            let text = format!(
+                "{source}: a KAFKA_TLS_* variable requests client certificates, but listener {listener} has no trust store, and requests none"
+            );
+            config.load_warnings.push(Warning::from(text));
+        }
+    }
 }
 
 /// Whether an empty value of this variable means unset, as it does in the images' scripts. Compose expands every undefined `${NAME}` to an empty value.
@@ -365,6 +393,18 @@ fn is_kubernetes_variable(name: &str, value: &str) -> bool {
 }
 
 impl FromEnvironment {
+    /// Sets the `defaults` that `settings` lacks, and returns their names.
+    pub(super) fn apply_defaults(&self, settings: &mut Settings) -> Vec<&str> {
+        let mut applied = Vec::new();
+        for (key, value) in &self.defaults {
+            if settings.get(key).is_none() {
+                settings.set(key, value, Origin::Environment);
+                applied.push(key.as_str());
+            }
+        }
+        applied
+    }
+
     /// The warnings about variables that the command line has not overridden.
     pub(super) fn warnings_in_effect(&self, settings: &Settings) -> Vec<Warning> {
         let applies =

@@ -5,10 +5,8 @@
 use super::environment::option_of;
 use super::load::{ConfigError, distance};
 use super::value::items;
-use super::{BrokerConfig, Origin, PAGES, SecurityProtocol};
+use super::{BrokerConfig, ClientAuth, Origin, PAGES, SecurityProtocol};
 use crate::legacy;
-
-const MAX_TYPO_DISTANCE: usize = 3;
 
 const CLIENT_AUTH: &str = "ssl.client.auth";
 
@@ -36,10 +34,14 @@ pub(super) fn faults(
         !value.is_empty()
             && may_restrict_access(&option, value, config)
             && !repeats_a_variable(&option, value, variables)
+            && !is_in_force(&option, value, config)
+            // Clients use this name for a boolean, and the operator has chosen the broker's option.
+            && !(name.as_str() == "KAFKA_TLS_CLIENT_AUTH" && config.is_set(CLIENT_AUTH))
     });
     let unescaped = variables.iter().map(|(name, _)| name).filter(|name| {
         value_of(name).eq_ignore_ascii_case("required")
             && uses(config, SecurityProtocol::has_tls)
+            && has_open_tls_port(config)
             && has_unescaped_listener(name, config)
             && !unknown.contains(name)
     });
@@ -75,6 +77,7 @@ fn misspelled_listeners(config: &BrokerConfig, controllers: &str) -> Vec<ConfigE
         if let Some(listener) = listener.map(str::to_ascii_uppercase)
             && (origin, value) == (Origin::Environment, Some("required"))
             && uses(config, SecurityProtocol::has_tls)
+            && has_open_tls_port(config)
             && protocols.get(&listener).is_none()
             && !listener.eq_ignore_ascii_case(PAGES)
             && !items(controllers)
@@ -98,6 +101,27 @@ fn uses(config: &BrokerConfig, feature: fn(SecurityProtocol) -> bool) -> bool {
         .any(|listener| protocols.get(&listener.name).is_some_and(feature))
 }
 
+/// The names of the listeners that use TLS, including the HTTP port.
+pub(super) fn tls_ports(config: &BrokerConfig) -> Vec<String> {
+    let protocols = &config.listener_security_protocol_map;
+    let listeners = config.listeners.iter().filter(|listener| {
+        let protocol = protocols.get(&listener.name);
+        protocol.is_some_and(SecurityProtocol::has_tls)
+    });
+    let names = listeners.map(|listener| listener.name.clone());
+    names
+        .chain(config.http_tls.then(|| PAGES.to_owned()))
+        .collect()
+}
+
+/// Whether a port with TLS accepts clients that have no certificate.
+fn has_open_tls_port(config: &BrokerConfig) -> bool {
+    let ports = tls_ports(config);
+    ports
+        .iter()
+        .any(|name| config.for_listener(name, None).ssl_client_auth != ClientAuth::Required)
+}
+
 fn reason(variable: &str) -> String {
     if variable.starts_with("KAFKA_TLS_") && variable.ends_with("_CLIENT_AUTH") {
         return "expected required, requested or none".to_owned();
@@ -114,9 +138,18 @@ fn reason(variable: &str) -> String {
     )
 }
 
+/// A client's `consumer.password` is only three edits from `console.password`.
+fn max_typo_distance(option: &str) -> usize {
+    match option.len() {
+        0..=9 => 1,
+        10..=17 => 2,
+        _ => 3,
+    }
+}
+
 fn resembled_option(name: &str) -> Option<&'static str> {
     let is_near = |option: &&str| {
-        distance(option, name) <= MAX_TYPO_DISTANCE.min(option.len() / 5)
+        distance(option, name) <= max_typo_distance(option)
             || option.strip_suffix(".name") == Some(name)
     };
     let near = RESTRICTING.split_whitespace().filter(is_near);
@@ -124,9 +157,9 @@ fn resembled_option(name: &str) -> Option<&'static str> {
 }
 
 fn may_restrict_access(name: &str, value: &str, config: &BrokerConfig) -> bool {
-    let has_tls = uses(config, SecurityProtocol::has_tls) || config.http_tls;
+    let is_open = has_open_tls_port(config);
     if name.ends_with("client.auth") {
-        return has_tls && restricts(CLIENT_AUTH, value);
+        return is_open && restricts(CLIENT_AUTH, value);
     }
     // The option of one listener ends with three words of its own.
     let of_listener = name.strip_prefix("listener.name.").and_then(|rest| {
@@ -134,7 +167,7 @@ fn may_restrict_access(name: &str, value: &str, config: &BrokerConfig) -> bool {
         rest.get(at + 1..)
     });
     match resembled_option(of_listener.unwrap_or(name)) {
-        Some(CLIENT_AUTH) => has_tls && restricts(CLIENT_AUTH, value),
+        Some(CLIENT_AUTH) => is_open && restricts(CLIENT_AUTH, value),
         Some(option) => of_listener.is_none() && restricts(option, value),
         None => false,
     }
@@ -161,6 +194,16 @@ fn restricts(option: &str, value: &str) -> bool {
     }
 }
 
+/// Whether the option that `name` misspells has this value anyway. `get` hides a secret, and `static_value` lacks the default.
+fn is_in_force(name: &str, value: &str, config: &BrokerConfig) -> bool {
+    resembled_option(name).is_some_and(|option| {
+        config.get(option).as_deref() == Some(value)
+            || config
+                .static_value(option)
+                .is_some_and(|(_, set)| set.trim() == value)
+    })
+}
+
 /// Whether a correctly spelled variable has the same value as the misspelled option `name`.
 fn repeats_a_variable(name: &str, value: &str, variables: &[(String, String)]) -> bool {
     resembled_option(name).is_some_and(|option| {
@@ -175,10 +218,12 @@ fn repeats_a_variable(name: &str, value: &str, variables: &[(String, String)]) -
 
 #[cfg(test)]
 mod tests {
-    use super::super::{ClientAuth, examine};
+    use super::super::examine;
     use super::*;
 
     const TLS: &str = "KAFKA_LISTENERS=EXTERNAL://:1 KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=EXTERNAL:SSL KAFKA_INTER_BROKER_LISTENER_NAME=EXTERNAL";
+    const STRICT: &str =
+        "KAFKA_LISTENERS=SSL://:1 KAFKA_LISTENER_NAME_SSL_SSL_CLIENT_AUTH=required";
 
     fn load(variables: &str) -> (BrokerConfig, Vec<ConfigError>) {
         let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
@@ -196,7 +241,17 @@ mod tests {
             (TLS, "KAFKA_CFG_SSL_CLIENT_AUT", true),
             ("", "KAFKA_CFG_SSL_CLIENT_AUT", false),
             ("", "KAFKA_HTTP_TOKENS", true),
+            ("", "KAFKA_HTTP_TOEKN", true),
             ("", "KAFKA_HTTP_PROXY", false),
+            ("", "KAFKA_CONSUMER_PASSWORD", false),
+            ("", "KAFKA_CONSOLE_PASWORD", true),
+            (STRICT, "KAFKA_SSL_CLIENT_AUT", false),
+            (STRICT, "KAFKA_CLIENT_AUTH", false),
+            (
+                STRICT,
+                "KAFKA_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH",
+                false,
+            ),
             (TLS, "KAFKA_SSL_CA_PASSWORD", false),
             (TLS, "KAFKA_SSL_CA_CERT", false),
             (TLS, "KAFKA_TLS_CA_FILE", false),
@@ -242,10 +297,22 @@ mod tests {
             ("", PROTOCOL, "PLAINTEXT", false),
             ("", PROTOCOL, "SSL", true),
             ("", EVERYONE, "true", false),
-            ("", EVERYONE, "false", true),
+            ("", EVERYONE, "false", false),
+            (
+                "KAFKA_ALLOW_EVERYONE_IF_NO_ACL_FOUND=true",
+                EVERYONE,
+                "false",
+                true,
+            ),
             ("", "KAFKA_CONSOLE_READONLY", "false", false),
             ("", "KAFKA_HTTP_LISTENER", "0.0.0.0:8080", false),
-            ("", "KAFKA_HTTP_LISTENER", "localhost:9404", true),
+            ("", "KAFKA_HTTP_LISTENER", "localhost:9404", false),
+            (
+                "KAFKA_HTTP_LISTEN=0.0.0.0:9404",
+                "KAFKA_HTTP_LISTENER",
+                "localhost:9404",
+                true,
+            ),
             (TLS, "KAFKA_SSL_CLIENT_AUT", "none", false),
             (TLS, "KAFKA_CLIENT_AUTH", "none", false),
             ("KAFKA_HTTP_TOKEN=a", "KAFKA_HTTP_TOKENS", "a", false),
@@ -267,6 +334,12 @@ mod tests {
             ("", "true", false),
             (TLS, "false", false),
             (TLS, "true", true),
+            (STRICT, "true", false),
+            (
+                "KAFKA_LISTENERS=SSL://:1 KAFKA_SSL_CLIENT_AUTH=none",
+                "true",
+                false,
+            ),
         ] {
             let (_, faults) = load(&format!("{context} KAFKA_TLS_CLIENT_AUTH={value}"));
             assert_eq!(!faults.is_empty(), is_rejected, "{value}: {faults:?}");
@@ -283,6 +356,8 @@ mod tests {
         ] {
             let (_, faults) = load(&format!("{TLS} KAFKA_TLS_{name}_CLIENT_AUTH=required"));
             assert_eq!(!faults.is_empty(), is_rejected, "{name}: {faults:?}");
+            let (_, faults) = load(&format!("{STRICT} KAFKA_TLS_{name}_CLIENT_AUTH=required"));
+            assert!(faults.is_empty(), "{name}: {faults:?}");
         }
     }
 
@@ -310,6 +385,30 @@ mod tests {
                 expected,
                 "{variables}"
             );
+        }
+    }
+
+    #[test]
+    fn bitnamis_request_for_certificates_needs_a_trust_store() {
+        for (variables, expected) in [
+            ("KAFKA_TLS_CLIENT_AUTH=requested", ClientAuth::None),
+            ("KAFKA_TLS_EXTERNAL_CLIENT_AUTH=Requested", ClientAuth::None),
+            (
+                "KAFKA_TLS_CLIENT_AUTH=requested KAFKA_SSL_TRUSTSTORE_LOCATION=/a",
+                ClientAuth::Requested,
+            ),
+            (
+                "KAFKA_TLS_CLIENT_AUTH=requested KAFKA_SSL_CLIENT_AUTH=requested",
+                ClientAuth::Requested,
+            ),
+        ] {
+            let (config, faults) = load(&format!("{TLS} {variables}"));
+            assert!(faults.is_empty(), "{faults:?}");
+            let applied = config.for_listener("EXTERNAL", None).ssl_client_auth;
+            assert_eq!(applied, expected, "{variables}");
+            let mut warnings = config.load_warnings.iter();
+            let warns = warnings.any(|warning| warning.text.contains("no trust store"));
+            assert_eq!(warns, expected == ClientAuth::None, "{variables}");
         }
     }
 }

@@ -114,11 +114,7 @@ pub fn examine(
             None => faults.push(ConfigError::NotAPair(pair.clone())),
         }
     }
-    for (key, value) in &surroundings.defaults {
-        if settings.get(key).is_none() {
-            settings.set(key, value, Origin::Environment);
-        }
-    }
+    let defaulted = surroundings.apply_defaults(&mut settings);
     let mut config = BrokerConfig::default();
     config.value_files.clone_from(&surroundings.value_files);
     config.load_warnings = surroundings.warnings_in_effect(&settings);
@@ -156,6 +152,7 @@ pub fn examine(
         let known = faults.iter().any(|fault| fault.key() == setting.name);
         faults.extend(apply(&mut config, setting, format).err().filter(|_| !known));
     }
+    environment::drop_unverifiable_requests(&mut config, &defaulted);
     faults.extend(super::guarded_variables::faults(
         &surroundings.unknown,
         variables,
