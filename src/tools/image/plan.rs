@@ -83,7 +83,7 @@ pub(crate) enum Next {
     },
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Plan {
     pub variables: Variables,
     /// Pairs for `--set`. The user's own pairs follow them, and therefore take precedence.

@@ -13,13 +13,14 @@ use std::collections::BTreeMap;
 use crate::container::{Variables, saved_path};
 use crate::decide::Node;
 use crate::families::Row;
-use crate::plan::Outcome::Translated;
-use crate::plan::{Preparation, Rejection};
+use crate::plan::Outcome::{Translated, Warning};
+use crate::plan::{Plan, Preparation, Rejection};
 
 /// The input of an option that no flag has asked for.
 const DEFAULT: &str = "redpanda start";
 const NODE_FILE: &str = "/etc/redpanda/redpanda.yaml";
 const CLUSTER_FILE: &str = "/etc/redpanda/.bootstrap.yaml";
+const DATA_DIR: &str = "/var/lib/redpanda/data";
 /// Later commands in the container, such as its health check, need the flags of the start.
 const SAVED_FLAGS: &str = "redpanda.flags";
 /// The address at which `rpk` in this container reaches the node.
@@ -152,16 +153,41 @@ fn respect_options(
     Ok(())
 }
 
-/// Redpanda's image needs no command, and its files may require logins.
-fn has_file(node: &Node<'_>) -> bool {
-    [NODE_FILE, CLUSTER_FILE]
-        .iter()
-        .any(|file| node.container.is_file(file) || node.container.is_hidden(file))
+/// The files that configure a node. Redpanda's image needs no command, and its files may require logins.
+fn files(node: &Node<'_>) -> Vec<&'static str> {
+    let is_for_rpk = |file: &str| {
+        let text = node.container.read(file).unwrap_or_default();
+        let leaves = yaml::leaves(&text, "").unwrap_or_default();
+        !leaves.is_empty() && leaves.iter().all(|leaf| is_within(&leaf.key, "rpk"))
+    };
+    let mut files = vec![NODE_FILE, CLUSTER_FILE];
+    files.retain(|file| {
+        (node.container.is_file(file) || node.container.is_hidden(file)) && !is_for_rpk(file)
+    });
+    files
+}
+
+/// Whether ignoring a file could leave the cluster open, split it, or lose records. Searches the text, because the YAML may be invalid.
+fn is_essential(text: &str) -> bool {
+    const OTHER_WORDS: [&str; 4] = [
+        "retention",
+        "cleanup_policy",
+        "data_directory",
+        "seed_servers",
+    ];
+    const HARMLESS: [&str; 5] = ["false", "none", "[]", "{}", DATA_DIR];
+    text.lines().map(str::trim).any(|line| {
+        let value = line.split_once(':').map_or("", |(_, value)| value.trim());
+        let mut words = properties::GUARDED.iter().chain(&OTHER_WORDS);
+        !line.starts_with('#')
+            && !HARMLESS.contains(&value)
+            && words.any(|word| line.contains(word))
+    })
 }
 
 /// Whether the container has Redpanda's command or one of its configuration files.
 pub(crate) fn is_requested(node: &Node<'_>) -> bool {
-    node.command.redpanda.is_some() || has_file(node)
+    node.command.redpanda.is_some() || !files(node).is_empty()
 }
 
 pub(crate) fn translate(node: &mut Node<'_>) -> Result<(), Rejection> {
@@ -174,17 +200,35 @@ pub(crate) fn translate(node: &mut Node<'_>) -> Result<(), Rejection> {
             saved.split_terminator('\u{1f}').map(str::to_owned),
         ))
     };
-    let Some(words) = node
-        .command
-        .redpanda
-        .clone()
-        .or_else(saved)
-        .or(has_file(node).then(Vec::new))
-    else {
+    let words = node.command.redpanda.clone().or_else(saved);
+    if let Some(words) = words {
+        return apply(node, &words);
+    }
+    let found = files(node);
+    if found.is_empty() {
+        return Ok(());
+    }
+    // Earlier images ignored these files, so they may be left over.
+    let before = Plan::clone(node.plan);
+    let Err(rejection) = apply(node, &[]) else {
         return Ok(());
     };
+    let mut texts = found.iter().map(|file| node.container.read(file));
+    if texts.any(|text| text.is_none_or(|text| is_essential(&text))) {
+        return Err(rejection);
+    }
+    *node.plan = before;
+    for file in found {
+        node.plan
+            .note(file, Warning, format!("not used: {rejection}"));
+    }
+    Ok(())
+}
+
+/// `words` are the flags of `redpanda start`.
+fn apply(node: &mut Node<'_>, words: &[String]) -> Result<(), Rejection> {
     let (first_pair, variables) = (node.plan.set.len(), node.plan.variables.clone());
-    let (flags, mut properties) = (flags::parse(&words, node.plan)?, Properties::default());
+    let (flags, mut properties) = (flags::parse(words, node.plan)?, Properties::default());
     let file = flags
         .iter()
         .rfind(|flag| flag.name == "config")
@@ -204,7 +248,7 @@ pub(crate) fn translate(node: &mut Node<'_>) -> Result<(), Rejection> {
     )?;
     if let Some(dir) = properties
         .take("redpanda.data_directory")
-        .filter(|dir| dir.value.trim_end_matches('/') != "/var/lib/redpanda/data")
+        .filter(|dir| dir.value.trim_end_matches('/') != DATA_DIR)
     {
         node.plan.set(&dir.input, "log.dirs", &dir.value);
     }

@@ -372,6 +372,37 @@ fn redpandas_security_settings_apply_or_are_rejected() {
 }
 
 #[test]
+fn a_leftover_file_of_redpanda_is_ignored_unless_it_is_essential() {
+    const FILE: &str = "/etc/redpanda/redpanda.yaml";
+    const ALIAS: &str = "a: &a 1\nb: *a\n";
+    let with = |text: &str| Fake::new().variable("KAFKA_NODE_ID", "2").file(FILE, text);
+    for text in [
+        ALIAS,
+        "redpanda:\n  node_id: 3\n  enable_sasl: false\n  seed_servers: []\n",
+    ] {
+        let plan = with(text).plan("");
+        assert_eq!(
+            (option(&plan, "listeners"), warnings(&plan)),
+            (None, vec![FILE])
+        );
+        assert!(with(text).decide("redpanda start").is_err(), "{text}");
+    }
+    for line in [
+        "enable_sasl: true",
+        "log_retention_ms: null",
+        "data_directory: /disk",
+    ] {
+        let text = format!("{ALIAS}redpanda:\n  {line}\n");
+        assert!(with(&text).decide("").is_err(), "{line}");
+    }
+    let plan = with("rpk:\n  kafka_api:\n    sasl: {user: a}\n").plan("");
+    assert_eq!(
+        (option(&plan, "listeners"), warnings(&plan)),
+        (None, vec![])
+    );
+}
+
+#[test]
 fn seeds_form_one_cluster() {
     for (flags, id, name, expected) in [
         ("n-0", "0", "ensemble.voters", "0@n-0:33145"),

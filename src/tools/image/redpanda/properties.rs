@@ -145,7 +145,7 @@ const PROPERTIES: &[(&str, Meaning)] = &[
 ];
 
 /// Ignoring an unknown property with one of these words could leave the cluster open.
-const GUARDED: [&str; 8] = [
+pub(super) const GUARDED: [&str; 8] = [
     "auth",
     "sasl",
     "tls",
