@@ -3,6 +3,8 @@
 pub(crate) mod extra_flags;
 pub(crate) mod inter_broker_user;
 
+use dohle_base::config::{BrokerConfig, Origin, broker_options};
+
 use super::Row;
 use crate::data_dir;
 use crate::decide::Node;
@@ -81,6 +83,15 @@ pub(super) const VARIABLES: &[Row] = &[
     ("KAFKA_DATA_DIR", Ignored, LAYOUT),
     (EXTRA_FLAGS, Translated, "its --override flags set options"),
 ];
+
+/// Whether `option` exists, and rejects `value`.
+fn is_invalid(option: &str, value: &str) -> bool {
+    let mut config = BrokerConfig::default();
+    broker_options().iter().any(|spec| spec.name == option)
+        && config
+            .set_static(option, value, Origin::Environment)
+            .is_err()
+}
 
 pub(crate) fn config_dir(plan: &Plan) -> &str {
     plan.variable("KAFKA_MOUNTED_CONF_DIR")

@@ -214,6 +214,28 @@ fn other_extra_flags_are_rejected_only_if_they_concern_security() {
     assert!(warnings(&plan) == ["KAFKA_EXTRA_FLAGS"] && !reveals_secret(&plan));
 }
 
+#[test]
+fn an_invalid_override_is_ignored_unless_it_concerns_security_or_retention() {
+    for (key, is_ignored) in [
+        ("num.partitions", true),
+        ("ssl.client.auth", false),
+        ("http.tls", false),
+        ("log.retention.ms", false),
+    ] {
+        let variable = format!("KAFKA_CFG_{}", key.to_ascii_uppercase().replace('.', "_"));
+        let plan = Fake::new()
+            .variable(&variable, "3")
+            .variable("KAFKA_EXTRA_FLAGS", &format!("--override {key}=hush"))
+            .plan("");
+        let expected = if is_ignored { "3" } else { "hush" };
+        assert_eq!(plan.variable(&variable), Some(expected), "{key}");
+        assert_eq!(warnings(&plan).len(), usize::from(is_ignored), "{key}");
+        assert!(!reveals_secret(&plan));
+    }
+    let java = Fake::new().variable("KAFKA_EXTRA_FLAGS", "-Dhttp.proxyHost=a");
+    assert!(java.decide("").is_ok());
+}
+
 const INTERNAL_LOGIN: &str = "KAFKA_CFG_LISTENER_NAME_INTERNAL_PLAIN_SASL_JAAS_CONFIG";
 
 fn with_inter_broker_user(internal_protocol: &str) -> Fake {

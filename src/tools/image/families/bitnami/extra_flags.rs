@@ -1,6 +1,6 @@
 //! Translates the `--override` flags in `KAFKA_EXTRA_FLAGS`. They become variables, which keeps passwords off the command line.
 
-use super::EXTRA_FLAGS;
+use super::{EXTRA_FLAGS, is_invalid};
 use crate::families::{sets_option, variable_of};
 use crate::plan::Outcome::{Translated, Warning};
 use crate::plan::{Plan, Rejection};
@@ -15,6 +15,17 @@ const GUARDED: [&str; 7] = [
     "ssl.",
     "super.",
 ];
+/// Nor may an invalid value of these options be ignored. They are not in `GUARDED`, which also applies to Java's flags, such as `-Dhttp.proxyHost`.
+const ESSENTIAL: [&str; 7] = [
+    "audit.",
+    "console.",
+    "declared.",
+    "ensemble.",
+    "http.",
+    "log.dir",
+    "topic.policy.",
+];
+const RETENTION: [&str; 3] = ["retention", "cleanup.policy", "compaction.lag"];
 const QUOTES: [char; 2] = ['"', '\''];
 
 /// Splits before each flag, and not at each space, because a value such as a login module has spaces.
@@ -50,6 +61,18 @@ fn override_of(flag: &str) -> Option<(String, &str)> {
     (is_name && !key.is_empty()).then(|| (key.to_ascii_lowercase(), unquoted(value)))
 }
 
+/// Whether a value is invalid, and ignoring it neither opens the cluster nor loses records.
+fn is_ignored(key: &str, value: &str) -> bool {
+    // Placeholders and escapes are resolved later.
+    !value.contains(['{', '\\'])
+        && !GUARDED
+            .iter()
+            .chain(&ESSENTIAL)
+            .any(|start| key.starts_with(start))
+        && !RETENTION.iter().any(|word| key.contains(word))
+        && is_invalid(key, value)
+}
+
 pub(crate) fn apply(plan: &mut Plan) -> Result<(), Rejection> {
     let text = plan.variable(EXTRA_FLAGS).unwrap_or_default();
     for flag in flags(unquoted_list(text)) {
@@ -59,6 +82,11 @@ pub(crate) fn apply(plan: &mut Plan) -> Result<(), Rejection> {
             GUARDED.iter().any(|start| name.starts_with(start))
         };
         if let Some((key, value)) = override_of(&flag) {
+            if is_ignored(&key, value) {
+                let text = format!("the value of {key} is invalid, and is ignored");
+                plan.note(EXTRA_FLAGS, Warning, text);
+                continue;
+            }
             plan.variables.retain(|name, _| !sets_option(name, &key));
             plan.export(&variable_of(&key), value);
             plan.note(EXTRA_FLAGS, Translated, format!("overrides {key}"));
