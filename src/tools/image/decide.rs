@@ -103,7 +103,7 @@ impl Node<'_> {
                 "does not exist; using the variables and the image's defaults",
             );
         }
-        bitnami::find_key_stores(self)?;
+        bitnami::find_key_stores(self);
         confluent::apply_added_lines(self, script);
         let has_bitnamis_file = families::find_jaas_file(self);
         redpanda::translate(self)?;

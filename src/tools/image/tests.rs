@@ -262,6 +262,46 @@ fn commands_set_the_id_only_if_the_data_agrees() {
 }
 
 #[test]
+fn a_failed_command_stops_a_new_node_only_if_it_needs_the_output() {
+    const ID: &str = "KAFKA_NODE_ID_COMMAND";
+    const VOTERS: &str = "KAFKA_CONTROLLER_QUORUM_VOTERS_COMMAND";
+    const THREE: (&str, &str) = ("KAFKA_CFG_CONTROLLER_QUORUM_VOTERS", "1@a:1,2@b:1,3@c:1");
+    for (name, variables, starts) in [
+        (ID, vec![], true),
+        (ID, vec![THREE], false),
+        (ID, vec![THREE, ("KAFKA_NODE_ID", "2")], true),
+        (VOTERS, vec![], false),
+        (VOTERS, vec![THREE], true),
+    ] {
+        for command in ["false", "echo kafka"] {
+            let mut container = Fake::new().variable(name, command);
+            for (variable, value) in &variables {
+                container = container.variable(variable, value);
+            }
+            let decided = container.decide("");
+            assert_eq!(decided.is_ok(), starts, "{name} {command} {variables:?}");
+            if let Ok((plan, _)) = decided {
+                assert_eq!(
+                    (plan.variable("KAFKA_CFG_NODE_ID"), warnings(&plan)),
+                    (None, vec![name])
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn an_unreadable_file_stands_for_an_empty_key_store_password() {
+    const NAME: &str = "KAFKA_CERTIFICATE_PASSWORD_FILE";
+    let plan = Fake::new()
+        .file("/bitnami/kafka/config/certs/kafka.keystore.jks", "")
+        .variable(NAME, "/missing")
+        .plan("");
+    assert_eq!(plan.variables["KAFKA_SSL_KEYSTORE_PASSWORD"], "");
+    assert_eq!(warnings(&plan), [NAME]);
+}
+
+#[test]
 fn only_confluents_file_is_layered_over_the_images() {
     let defaults = |file: &str, line: &str| {
         Fake::new()

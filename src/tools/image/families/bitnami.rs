@@ -16,6 +16,7 @@ pub(crate) const EXTRA_FLAGS: &str = "KAFKA_EXTRA_FLAGS";
 const LAYOUT: &str = "describes the layout of Bitnami's image";
 const ID_COMMAND: &str = "KAFKA_NODE_ID_COMMAND";
 const VOTERS_COMMAND: &str = "KAFKA_CONTROLLER_QUORUM_VOTERS_COMMAND";
+const FAILED: &str = "the command failed or printed no valid value";
 
 pub(super) const VARIABLES: &[Row] = &[
     (ID_COMMAND, Translated, "its output sets node.id"),
@@ -123,32 +124,66 @@ pub(crate) fn init_scripts(node: &Node<'_>) -> Option<Next> {
         .then_some(Next::InitScripts { scripts, marker })
 }
 
-/// An earlier image ignored both commands, so a node may have data that contradicts them.
-pub(crate) fn run_commands(node: &mut Node<'_>) -> Result<(), Rejection> {
+/// The name of a command, the variable that it sets, and its output.
+type Output = (&'static str, &'static str, String);
+
+/// Returns the valid outputs, and the names of the commands that have none.
+fn outputs_of_commands(node: &mut Node<'_>) -> (Vec<Output>, Vec<&'static str>) {
     let commands = [
-        (ID_COMMAND, "KAFKA_CFG_NODE_ID"),
-        (VOTERS_COMMAND, "KAFKA_CFG_CONTROLLER_QUORUM_VOTERS"),
+        (ID_COMMAND, "KAFKA_CFG_NODE_ID", "node.id"),
+        (
+            VOTERS_COMMAND,
+            "KAFKA_CFG_CONTROLLER_QUORUM_VOTERS",
+            "ensemble.voters",
+        ),
     ];
-    let commands = Vec::from_iter(
-        commands
-            .into_iter()
-            .filter_map(|(name, target)| Some((name, node.plan.variables.remove(name)?, target))),
-    );
-    let (mut outputs, mut problem) = (Vec::new(), None);
-    for (name, command, target) in commands
-        .iter()
-        .filter(|(_, command, _)| !command.is_empty())
-    {
-        match node.container.output_of(command, &node.plan.variables) {
-            Some(output) => outputs.push((*name, *target, output)),
-            None => problem = Some((*name, "the command failed or printed nothing".to_owned())),
+    let commands = commands
+        .map(|(name, target, option)| (name, target, option, node.plan.variables.remove(name)));
+    let (mut outputs, mut failed) = (Vec::new(), Vec::new());
+    for (name, target, option, command) in commands {
+        let Some(command) = command.filter(|command| !command.is_empty()) else {
+            continue;
+        };
+        match node.container.output_of(&command, &node.plan.variables) {
+            Some(output) if !is_invalid(option, &output) => outputs.push((name, target, output)),
+            _ => failed.push(name),
         }
     }
-    if outputs.is_empty() && problem.is_none() {
+    (outputs, failed)
+}
+
+/// A new node starts without the output of a command, if its options still give it a place in its cluster.
+fn continue_without(name: &str, node: &mut Node<'_>) -> Result<(), Rejection> {
+    let voters = node
+        .option("ensemble.voters")
+        .or_else(|| node.option("controller.quorum.voters"));
+    let joins = node.option("ensemble.bootstrap.servers").is_some();
+    if name == VOTERS_COMMAND && voters.is_none() && !joins {
+        let reason = format!("{FAILED}, so this node would start a cluster of its own");
+        return Err(Rejection::new(name, reason));
+    }
+    let has_peers = joins || voters.is_some_and(|voters| voters.contains(','));
+    if name == ID_COMMAND && has_peers && node.option("node.id").is_none() {
+        let reason = format!("{FAILED}, so this node could take another node's id");
+        return Err(Rejection::new(name, reason));
+    }
+    node.plan
+        .note(name, Warning, format!("not used, because {FAILED}"));
+    Ok(())
+}
+
+/// An earlier image ignored both commands, so a node may have data that contradicts them.
+pub(crate) fn run_commands(node: &mut Node<'_>) -> Result<(), Rejection> {
+    let (outputs, failed) = outputs_of_commands(node);
+    if outputs.is_empty() && failed.is_empty() {
         return Ok(());
     }
     let dir = node.first_log_dir();
     let stored = data_dir::stored_id(&dir, node.container);
+    let mut problem: Option<(&str, String)> = failed
+        .last()
+        .filter(|_| stored.is_some())
+        .map(|name| (*name, FAILED.to_owned()));
     for (name, _, output) in &outputs {
         if *name == ID_COMMAND && stored.as_ref().is_some_and(|stored| stored != output) {
             problem = Some((name, format!("{dir} belongs to another node than {output}")));
@@ -160,9 +195,14 @@ pub(crate) fn run_commands(node: &mut Node<'_>) -> Result<(), Rejection> {
         }
     }
     match (problem, stored) {
-        (None, _) => outputs
-            .into_iter()
-            .for_each(|(_, target, output)| node.plan.export(target, output)),
+        (None, _) => {
+            for (_, target, output) in outputs {
+                node.plan.export(target, output);
+            }
+            for name in failed {
+                continue_without(name, node)?;
+            }
+        }
         (Some((name, cause)), None) => {
             return Err(Rejection::new(
                 name,
@@ -186,14 +226,14 @@ pub(crate) fn run_commands(node: &mut Node<'_>) -> Result<(), Rejection> {
 }
 
 /// Like Bitnami's image, asks clients for a certificate by default.
-pub(crate) fn find_key_stores(node: &mut Node<'_>) -> Result<(), Rejection> {
+pub(crate) fn find_key_stores(node: &mut Node<'_>) {
     let dirs = [CONFIG_DIR, config_dir(node.plan)].map(|dir| format!("{dir}/certs"));
     let has = |dir: &str, suffix: &str| {
         node.container
             .is_file(&format!("{dir}/kafka.keystore.{suffix}"))
     };
     let Some(dir) = dirs.iter().find(|dir| has(dir, "jks") || has(dir, "pem")) else {
-        return Ok(());
+        return;
     };
     let is_jks = has(dir, "jks");
     let mut take = |name: &str| {
@@ -215,12 +255,11 @@ pub(crate) fn find_key_stores(node: &mut Node<'_>) -> Result<(), Rejection> {
         None => password.unwrap_or_default(),
         Some(file) => match node.container.read(&file) {
             Some(text) => text.trim_end_matches('\n').to_owned(),
-            None if !is_jks => String::new(),
             None => {
-                return Err(Rejection::new(
-                    "KAFKA_CERTIFICATE_PASSWORD_FILE",
-                    format!("cannot read {file}"),
-                ));
+                let text = format!("cannot read {file}; using an empty password");
+                node.plan
+                    .note("KAFKA_CERTIFICATE_PASSWORD_FILE", Warning, text);
+                String::new()
             }
         },
     };
@@ -257,5 +296,4 @@ pub(crate) fn find_key_stores(node: &mut Node<'_>) -> Result<(), Rejection> {
     {
         node.plan.export(&format!("KAFKA_SSL_{name}"), value);
     }
-    Ok(())
 }
