@@ -134,7 +134,11 @@ pub(crate) fn classify(
     if let Some((_, rest)) = words.split_first().filter(|(first, _)| *first == "-daemon") {
         return Command::Other(Next::Daemon(rest.to_vec()));
     }
-    if let Some(command) = redpanda_start(words, script != "rpk") {
+    // The user's own program of this name takes precedence over the short form of `redpanda start`.
+    let is_own_start = script != "rpk"
+        && words.first().is_some_and(|first| first == "start")
+        && container.is_program("start", variables);
+    if let Some(command) = redpanda_start(words, script != "rpk").filter(|_| !is_own_start) {
         return Command::Node(command);
     }
     let (first, word) = (words.first().map_or("", String::as_str), first_word(words));

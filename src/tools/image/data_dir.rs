@@ -95,7 +95,9 @@ impl Place {
         let is_foreign =
             has(container, self.dir, META) || container.entries(self.dir).iter().any(is_directory);
         if self.dir == REDPANDA_DIR {
-            return container.is_writable(volume) && !has_redpanda_data(self.dir, container);
+            return container.is_writable(volume)
+                && !is_foreign
+                && !has_redpanda_data(self.dir, container);
         }
         !self.is_optional || container.is_writable(volume) && !is_foreign
     }

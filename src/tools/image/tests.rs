@@ -59,7 +59,7 @@ impl Container for Fake {
     }
 
     fn is_program(&self, name: &str, _: &Variables) -> bool {
-        ["sh", "groups"].contains(&name)
+        ["sh", "groups"].contains(&name) || self.is_file(&format!("/bin/{name}"))
     }
 
     fn output_of(&self, command: &str, _: &Variables) -> Option<String> {
@@ -177,14 +177,17 @@ fn existing_data_takes_precedence_over_any_volume_and_an_unused_volume_is_report
 
 #[test]
 fn a_volume_that_earlier_images_ignored_does_not_prevent_the_start() {
-    let plan = Fake::new()
-        .volume("/tmp/kafka-logs")
-        .file("/tmp/kafka-logs/meta.properties", "")
-        .plan("");
-    assert_eq!(
-        (option(&plan, "log.dirs"), warnings(&plan)),
-        (Some("/data"), vec!["the volume /tmp/kafka-logs"])
-    );
+    for (volume, entry) in [
+        ("/tmp/kafka-logs", "meta.properties"),
+        ("/var/lib/redpanda/data", "other/file"),
+    ] {
+        let plan = Fake::new()
+            .volume(volume)
+            .file(&format!("{volume}/{entry}"), "")
+            .plan("");
+        assert_eq!(option(&plan, "log.dirs"), Some("/data"), "{volume}");
+        assert_eq!(warnings(&plan), [format!("the volume {volume}").as_str()]);
+    }
 }
 
 #[test]
@@ -347,6 +350,8 @@ fn commands_are_told_apart() {
     ] {
         assert_eq!(next(line), expected);
     }
+    let (_, own) = Fake::new().file("/bin/start", "").decide("start").unwrap();
+    assert_eq!(own, Next::Program(vec!["start".to_owned()]));
 }
 
 #[test]
