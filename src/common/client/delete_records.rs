@@ -100,7 +100,7 @@ pub fn keep_records_of_unknown_age<'a>(
     })
 }
 
-/// A user who may not describe a topic's configs gets an error, because the result would be a guess.
+/// A topic whose configs the user may not describe counts as not compacted, which keeps its records.
 async fn compacted_topics(
     client: &Client,
     gaps: &BTreeMap<TopicPartition, i64>,
@@ -112,9 +112,12 @@ async fn compacted_topics(
         let configs = client
             .configs(To::Any, (crate::configs::TOPIC, &name))
             .await;
-        let configs = configs.map_err(|error| {
-            ClientError::Other(format!("a deletion by time needs Read or DescribeConfigs on topic {name}, so nothing was deleted: {error}"))
-        })?;
+        let configs = match configs {
+            Err(error) if error.code() == Some(ErrorCode::TopicAuthorizationFailed) => continue,
+            configs => configs.map_err(|error| {
+                ClientError::Other(format!("cannot read the cleanup policy of topic {name}, so nothing was deleted: {error}"))
+            })?,
+        };
         let policy = configs
             .iter()
             .find(|config| config.name.as_str() == "cleanup.policy");
@@ -196,4 +199,25 @@ pub async fn delete_before(
         }
     }
     Ok(results)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use futures_util::FutureExt as _;
+
+    use super::*;
+    use crate::ClientOptions;
+    use dohle_security::Principal;
+
+    #[test]
+    fn a_topic_counts_as_not_compacted_without_describe_configs() {
+        let client = Client::new(ClientOptions::default(), None);
+        let (user, host) = (Principal::user("alice"), IpAddr::from([127, 0, 0, 1]));
+        let client = client.on_behalf_of(&user, host, Box::new(|_, _, _| false));
+        let gaps = BTreeMap::from([(TopicPartition::new("t", 0), 5)]);
+        let compacted = compacted_topics(&client, &gaps).now_or_never();
+        assert!(compacted.unwrap().unwrap().is_empty());
+    }
 }
