@@ -73,19 +73,20 @@ fn requests(route: Declaration) -> Vec<String> {
 }
 
 /// Each caller has its request headers, and the letters of the classes that it may use. Every other route must reject it, and so must every change
-/// from another site.
+/// from another site, unless the caller has the node's token.
 async fn walk(broker: &Broker, callers: &[(&str, &str)]) {
     let routes = declarations();
     assert!(routes.len() > 120, "{}", routes.len());
     for (head, admitted) in callers {
         let mut tried = String::new();
+        let has_token = *head == TOKEN && *admitted == ALL;
         for route in &routes {
             let class = names(route.class).0;
             for request in requests(*route) {
                 if !admitted.contains(class) {
                     let (status, response) = ask(broker, &request, head, "").await;
                     assert!(matches!(status, 401 | 403), "{request} {head}: {response}");
-                } else if !request.starts_with("GET") && !head.contains("Origin") {
+                } else if !request.starts_with("GET") && !head.contains("Origin") && !has_token {
                     let (status, response) =
                         ask(broker, &request, &format!("{head}{CROSS_SITE}"), "").await;
                     let is_rejected =
@@ -131,7 +132,13 @@ async fn a_token_protects_every_change() {
         (REBOUND, PROBES),
         (TOKEN, ALL),
     ];
-    walk(&*start(&["http.token=hush"]).await, &callers).await;
+    let broker = start(&["http.token=hush"]).await;
+    walk(&broker, &callers).await;
+    for (token, is_admitted) in [("hush", true), ("guess", false)] {
+        let head = format!("Authorization: Bearer {token}\r\n{CROSS_SITE}");
+        let (status, response) = ask(&broker, "DELETE /subjects/absent", &head, "").await;
+        assert_eq!(!matches!(status, 401 | 403), is_admitted, "{response}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

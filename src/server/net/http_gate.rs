@@ -21,6 +21,7 @@ use crate::http_credentials::Presented;
 use crate::http_routes::{Rule, RuleTable};
 use crate::login_audit::CERTIFICATE;
 use crate::{http_audit, same_site};
+use dohle_security::http_login::Shown;
 use rules::Source;
 pub use rules::{Audience, CONSOLE_READ, CONSOLE_WRITE, Class};
 
@@ -77,9 +78,17 @@ async fn check(
     parts: &Parts,
     rule: &Rule,
 ) -> Result<Option<Caller>, Denied> {
-    // A browser attaches a remembered password or a certificate also to the requests that another site triggers.
+    // A browser attaches a remembered password or a certificate also to the requests that another site triggers, but never a token.
     if !parts.method.is_safe() && !same_site::is_same_origin(&parts.headers) {
-        return Err(Denied::CrossSite);
+        let shown = peer.credentials(&parts.headers);
+        if state.access.token_kind(&shown.header).is_none() {
+            // The response shows that the token is wrong, so this must be no faster way to guess it.
+            if matches!(shown.header, Shown::Bearer(_)) {
+                log_rejection(state, peer, parts, rule.class, (&shown, Denied::CrossSite));
+                state.access.delay(Refused::NeedsToken).await;
+            }
+            return Err(Denied::CrossSite);
+        }
     }
     if state.access.policy().is_open_to_all(rule.class) {
         return Ok(None);
