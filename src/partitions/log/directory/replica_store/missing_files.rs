@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use super::checkpoints::{LoadedCheckpoints, fingerprint};
-use super::folders::{Named, log_of, named};
+use super::folders::{Named, holds_only_a_log, log_of, named};
 use super::losses::Loss;
 use super::{Opening, ReplicaStore};
 use crate::directory::checkpoint::{CLEAN_SHUTDOWN, read_intact_metadata};
@@ -24,7 +24,7 @@ use crate::directory::journal_replay::JournalContents;
 use crate::directory::log_manager::{LogManager, OpenError, ZAB_DIR};
 use crate::directory::required_files::{REQUIRED_FILES, RequiredFiles};
 use crate::partition::partition_log::remove_files;
-use dohle_base::disk::is_process_limit;
+use dohle_base::disk::{META_PROPERTIES, is_process_limit};
 use dohle_base::types::{Offset, TopicId, TopicPartition};
 
 pub const ACCEPT_LOSS: &str = "accept-lost-records";
@@ -108,7 +108,7 @@ impl LogManager {
         let dangling = all.iter().filter(|link| link.target.is_none());
         let links = Vec::from_iter(dangling.map(|link| link.name.clone()));
         for name in &links {
-            if self.had_records(name)? {
+            if self.had_records(store, name)? {
                 return Ok(Some((store.path().join(name), MissingFile::LinkTarget)));
             }
         }
@@ -128,7 +128,7 @@ impl LogManager {
         Ok(Some((path, MissingFile::Journal { fault, accept })))
     }
 
-    /// A link to a partition directory, and another partition directory that is the same one. Skips log directories that cannot be read.
+    /// A link and another partition directory that would share one log. Skips log directories that cannot be read.
     fn shared_target(&self) -> Option<(PathBuf, PathBuf)> {
         let is_log = |name: &str| matches!(named(name), Named::Log(_));
         let stores = || self.stores().iter().filter(|store| store.dir.is_online());
@@ -140,30 +140,50 @@ impl LogManager {
                 let (path, Some(target)) = (store.path().join(&link.name), link.target) else {
                     continue;
                 };
+                let had_records = self.had_records(store, &link.name).unwrap_or(true);
+                let entry = target.file_name().and_then(OsStr::to_str);
                 let is_own_log = homes.iter().any(|home| Some(&**home) == target.parent())
-                    && target
-                        .file_name()
-                        .and_then(OsStr::to_str)
-                        .is_some_and(is_log);
+                    && entry.is_some_and(is_log);
                 if is_own_log {
-                    return Some((path, target));
+                    // The start does not follow such a link (see `Storage::list`), so it matters only to another partition that needs its directory.
+                    let is_followed = !store
+                        .storage
+                        .exists(&target.with_file_name(META_PROPERTIES));
+                    if is_followed || (had_records && entry != Some(link.name.as_str())) {
+                        return Some((path, target));
+                    }
+                    continue;
                 }
-                if let Some(other) = seen.insert(target, path.clone()) {
-                    return Some((path, other));
+                // The start follows both links, and would open a log twice.
+                if let Some((other, other_had_records)) =
+                    seen.insert(target, (path.clone(), had_records))
+                {
+                    let files = store.storage.list(&path).unwrap_or_default();
+                    let has_log_file = files.chunks(1).any(holds_only_a_log);
+                    if had_records || other_had_records || has_log_file {
+                        return Some((path, other));
+                    }
                 }
             }
         }
         None
     }
 
-    /// An unrelated link can have the name of a log, so a checkpoint must list it.
-    fn had_records(&self, entry: &str) -> io::Result<bool> {
+    /// Whether a link in `home` may stand for records. An unrelated link can have the name of a log, so a checkpoint must list it. The link is
+    /// left over if that checkpoint's log directory has the log itself. Only an error of `home` is returned: the others fail when they are loaded.
+    fn had_records(&self, home: &ReplicaStore, entry: &str) -> io::Result<bool> {
         let Named::Log(name) = named(entry) else {
             return Ok(entry == ZAB_DIR);
         };
         for store in self.stores().iter().filter(|store| store.dir.is_online()) {
-            if store.read_checkpoints()?.has_high_watermark(&name) {
-                return Ok(true);
+            let is_home = store.path() == home.path();
+            if !is_home && store.storage.exists(&store.path().join(entry)) {
+                continue;
+            }
+            match store.read_checkpoints() {
+                Ok(checkpoints) if checkpoints.has_high_watermark(&name) => return Ok(true),
+                Err(error) if is_home || is_process_limit(&error) => return Err(error),
+                _ => {}
             }
         }
         Ok(false)

@@ -243,3 +243,44 @@ fn two_partitions_with_one_directory_stop_the_start() {
         assert_eq!(start().unwrap().1[0].log.log_end_offset().0, 1);
     }
 }
+
+#[test]
+fn a_link_stops_the_start_only_if_it_could_lose_records() {
+    // Each link is followed by its target. The checkpoint of `a` lists t-0 and t-1, and `a` has t-0.
+    let table: [(&[(&str, &str)], bool); 8] = [
+        (&[("a/latest-0", "a/t-0")], true),
+        (&[("b/t-0", "a/t-0")], true),
+        (&[("b/t-0", "missing")], true),
+        (&[("a/notes-1", "other"), ("a/notes-2", "other")], true),
+        (&[("a/t-1", "a/t-0")], false),
+        (&[("b/t-1", "missing")], false),
+        (&[("a/t-1", "log"), ("a/latest-0", "log")], false),
+        (&[("a/u-0", "log"), ("b/u-0", "log")], false),
+    ];
+    for (links, starts) in table {
+        let home = tempfile::tempdir().unwrap();
+        let at = |name: &str| home.path().join(name);
+        let (logs, _) = start_in(Arc::new(RealStorage), &at("a")).unwrap();
+        let first = flushed_log(&logs);
+        let second = logs.stores()[0].make(&TopicPartition::new("t", 1), TOPIC, config());
+        let mut second = second.unwrap();
+        append(&mut second, &batch(0, 1, 8));
+        flush(&mut second);
+        logs.stores()[0]
+            .checkpoint(CheckpointKind::HighWatermark, |draft| {
+                draft.add(&first, first.log_end_offset());
+                draft.add(&second, second.log_end_offset())
+            })
+            .unwrap();
+        drop((first, second, logs));
+        std::fs::rename(at("a/t-1"), at("log")).unwrap();
+        std::fs::create_dir(at("other")).unwrap();
+        std::fs::write(at("other/notes.txt"), "").unwrap();
+        let logs = LogManager::open(Arc::new(RealStorage), vec![at("a"), at("b")]).unwrap();
+        std::fs::write(at("a").join(META_PROPERTIES), "").unwrap();
+        for (link, target) in links {
+            std::os::unix::fs::symlink(at(target), at(link)).unwrap();
+        }
+        assert_eq!(logs.check_files().is_ok(), starts, "{links:?}");
+    }
+}
