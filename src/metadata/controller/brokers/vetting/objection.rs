@@ -1,6 +1,8 @@
 //! The reasons why a broker is suspect, in the words of the log, `dohle explain` and `dohle balance`.
 
 use super::retention::Shortfall;
+use dohle_base::config::UpdateMode;
+use dohle_base::config::broker::spec;
 use dohle_base::types::NodeId;
 
 /// Why the cluster moves nothing to a broker. If several apply, the first in this order counts.
@@ -102,8 +104,9 @@ impl Objection {
                 "give each broker its own address in advertised.listeners, and restart the broker that you have changed".to_owned()
             }
             Self::Deletes(shortfalls) | Self::Rejects(shortfalls) => format!(
-                "set {} on broker {broker}, and restart it. If the change is intended, set it as a dynamic config, or make it on half of the other brokers that have replicas",
-                settings(shortfalls, |shortfall| &shortfall.usual)
+                "set {} on broker {broker}, and restart it. If the change is intended, {}make it on half of the other brokers that have replicas",
+                settings(shortfalls, |shortfall| &shortfall.usual),
+                if shortfalls.iter().all(is_dynamic) { "set it as a dynamic config, or " } else { "" }
             ),
             Self::Removed => format!(
                 "stop broker {broker} and unregister it again, or run `dohle drain {broker} --cancel` to return it to service"
@@ -111,6 +114,10 @@ impl Objection {
             Self::Unproved => "wait a few seconds".to_owned(),
         }
     }
+}
+
+fn is_dynamic(shortfall: &Shortfall) -> bool {
+    spec(shortfall.option).is_some_and(|spec| spec.update != UpdateMode::ReadOnly)
 }
 
 fn settings(shortfalls: &[Shortfall], value: fn(&Shortfall) -> &String) -> String {

@@ -479,3 +479,16 @@ fn a_healthy_cluster_sends_no_probes_and_one_failure_is_not_reported() {
     prober.on_result(probes[0], Err(error), Tick(200_000));
     assert_eq!(prober.commands(&image), []);
 }
+
+#[test]
+fn the_remedy_suggests_a_dynamic_config_only_if_the_option_can_be_one() {
+    for (option, is_dynamic) in [
+        ("log.retention.ms", true),
+        ("offsets.retention.minutes", false),
+    ] {
+        let mut image = cluster(&[]);
+        start(&mut image, 3, &[(option, "1")]);
+        let remedy = image.objection(NodeId(3)).unwrap().remedy(NodeId(3));
+        assert_eq!(remedy.contains("dynamic config"), is_dynamic, "{remedy}");
+    }
+}
