@@ -214,17 +214,15 @@ fn changes(
     )
 }
 
-/// Whether clients miss a listener: all of them, or one whose name the static options have too. A listener that was only added at run time does not count.
+/// Whether the broker cannot serve: no listener is open, or the one for other brokers is closed.
 fn lacks_listener(config: &BrokerConfig, open: &[&str]) -> bool {
     let wanted = wanted(config)
         .into_iter()
         .map(|(listener, _)| listener.name);
     let closed = Vec::from_iter(wanted.filter(|name| !open.contains(&name.as_str())));
-    let is_static = || {
-        let own = config.before_changes();
-        own.listeners.iter().any(|own| closed.contains(&own.name))
-    };
-    !closed.is_empty() && (open.is_empty() || is_static())
+    closed
+        .iter()
+        .any(|name| open.is_empty() || config.is_for_brokers(name))
 }
 
 /// Applies stored dynamic config changes to the listeners that were opened from the config file, before the first client connects.
@@ -640,5 +638,15 @@ mod tests {
                 "{open} {wanted}"
             );
         }
+    }
+
+    #[test]
+    fn a_broker_is_ready_while_its_inter_broker_listener_is_open() {
+        let set = ["listeners=PLAINTEXT://h:1,SSL://h:2".to_owned()];
+        let config = dohle_base::config::load(None, &set).unwrap();
+        assert!(!lacks_listener(&config, &["PLAINTEXT", "SSL"]));
+        assert!(!lacks_listener(&config, &["PLAINTEXT"]));
+        assert!(lacks_listener(&config, &["SSL"]));
+        assert!(lacks_listener(&config, &[]));
     }
 }

@@ -70,7 +70,7 @@ impl Readiness {
         self.lacks_capacity.store(is_waiting, Ordering::Release);
     }
 
-    /// Sets whether a listener that clients need is not open.
+    /// Sets whether a listener that the broker needs is not open.
     pub fn wait_for_listener(&self, is_waiting: bool) {
         self.lacks_listener.store(is_waiting, Ordering::Release);
     }
