@@ -11,13 +11,12 @@ use serde_json::json;
 use super::replace::{self, ReplaceArgs};
 
 #[derive(Debug, Args)]
-#[command(args_conflicts_with_subcommands = true)]
 pub struct Brokers {
     #[command(subcommand)]
     change: Option<Change>,
     /// Accepted by analogy with `dohle topics list`
     #[arg(hide = true, value_name = "ACTION", value_parser = ["list", "ls"])]
-    _action: Option<String>,
+    action: Option<String>,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -31,6 +30,9 @@ enum Change {
 }
 
 pub fn run(brokers: Brokers, cluster: &Cluster) -> Result<(), String> {
+    if brokers.change.is_some() && (brokers.action.is_some() || brokers.output.json) {
+        return Err("`replace` cannot follow `list` or --json".to_owned());
+    }
     cluster.run(async |client| match &brokers.change {
         None => list(client, brokers.output).await,
         Some(Change::Replace(args)) => Ok(replace::run(client, args).await?),

@@ -250,6 +250,7 @@ fn unambiguous_combinations_are_accepted() {
         ("topics list --context staging --bootstrap-server b:1", "b:1"),
         ("topics create t --config a=1", "localhost:9092"),
         ("explain --context staging disk", "staging:1"),
+        ("brokers -b b:1 replace 2 --with 4", "b:1"),
         ("--config node.toml status node.toml", "node:1"),
         ("link create l --from a:1 --command-config x node.toml", "node:1"),
         ("--set a=1 config --set b=2", "local  [\"a=1\", \"b=2\"]"),
