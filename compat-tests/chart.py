@@ -270,6 +270,9 @@ def test_peer_tls_changes_one_step_at_a_time() -> None:
         assert [volume["secret"]["secretName"] for volume in pod["spec"]["volumes"] if volume["name"] == "tls"] == ["peers"]
     for values in prefer, allow, "":
         roll_out(values)
+    del installed["/api/v1/namespaces/default/pods"]["items"][1:]
+    render(f"{require},brokers=1,voters=1")
+    rejects(require, "one step at a time")
     installed.clear()
 
 

@@ -57,9 +57,9 @@
       {{- end -}}
       {{- fail (printf "%s and the new pods would reject each other's peer secret; first add the new key as peers.alternateSecretKey, then swap it with peers.secretKey, then remove it, and let each rollout finish" $podName) -}}
     {{- end -}}
-    {{- /* checks.yaml rejects turning TLS on or off with the values in tls. */ -}}
+    {{- /* checks.yaml rejects turning TLS on or off with the values in tls. A single node has no peers. */ -}}
     {{- $options := dig "metadata" "annotations" "dohle/options" "" $pod -}}
-    {{- if and $options (not (include "dohle.tlsSecret" $)) (not (contains `"ssl.truststore.location" = "/etc/dohle-tls/` $options)) -}}
+    {{- if and $options (gt (max (int $.Values.brokers) (len $.pods)) 1) (not (include "dohle.tlsSecret" $)) (not (contains `"ssl.truststore.location" = "/etc/dohle-tls/` $options)) -}}
       {{- if not (has (sub $tlsStep (include "dohle.peerTlsStep" $options) | toString) (list "-1" "0" "1")) -}}
         {{- fail (printf "%s and the new pods would disagree about TLS for peer connections; change peers.tlsMode one step at a time, in the order allow, prefer, require or its reverse, and let each rollout finish" $podName) -}}
       {{- end -}}
