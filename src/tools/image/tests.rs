@@ -59,7 +59,7 @@ impl Container for Fake {
     }
 
     fn is_program(&self, name: &str, _: &Variables) -> bool {
-        ["sh", "groups"].contains(&name)
+        ["sh", "groups"].contains(&name) || self.is_file(&format!("/bin/{name}"))
     }
 
     fn output_of(&self, command: &str, _: &Variables) -> Option<String> {
@@ -177,14 +177,17 @@ fn existing_data_takes_precedence_over_any_volume_and_an_unused_volume_is_report
 
 #[test]
 fn a_volume_that_earlier_images_ignored_does_not_prevent_the_start() {
-    let plan = Fake::new()
-        .volume("/tmp/kafka-logs")
-        .file("/tmp/kafka-logs/meta.properties", "")
-        .plan("");
-    assert_eq!(
-        (option(&plan, "log.dirs"), warnings(&plan)),
-        (Some("/data"), vec!["the volume /tmp/kafka-logs"])
-    );
+    for (volume, entry) in [
+        ("/tmp/kafka-logs", "meta.properties"),
+        ("/var/lib/redpanda/data", "other/file"),
+    ] {
+        let plan = Fake::new()
+            .volume(volume)
+            .file(&format!("{volume}/{entry}"), "")
+            .plan("");
+        assert_eq!(option(&plan, "log.dirs"), Some("/data"), "{volume}");
+        assert_eq!(warnings(&plan), [format!("the volume {volume}").as_str()]);
+    }
 }
 
 #[test]
@@ -262,6 +265,46 @@ fn commands_set_the_id_only_if_the_data_agrees() {
 }
 
 #[test]
+fn a_failed_command_stops_a_new_node_only_if_it_needs_the_output() {
+    const ID: &str = "KAFKA_NODE_ID_COMMAND";
+    const VOTERS: &str = "KAFKA_CONTROLLER_QUORUM_VOTERS_COMMAND";
+    const THREE: (&str, &str) = ("KAFKA_CFG_CONTROLLER_QUORUM_VOTERS", "1@a:1,2@b:1,3@c:1");
+    for (name, variables, starts) in [
+        (ID, vec![], true),
+        (ID, vec![THREE], false),
+        (ID, vec![THREE, ("KAFKA_NODE_ID", "2")], true),
+        (VOTERS, vec![], false),
+        (VOTERS, vec![THREE], true),
+    ] {
+        for command in ["false", "echo kafka"] {
+            let mut container = Fake::new().variable(name, command);
+            for (variable, value) in &variables {
+                container = container.variable(variable, value);
+            }
+            let decided = container.decide("");
+            assert_eq!(decided.is_ok(), starts, "{name} {command} {variables:?}");
+            if let Ok((plan, _)) = decided {
+                assert_eq!(
+                    (plan.variable("KAFKA_CFG_NODE_ID"), warnings(&plan)),
+                    (None, vec![name])
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn an_unreadable_file_stands_for_an_empty_key_store_password() {
+    const NAME: &str = "KAFKA_CERTIFICATE_PASSWORD_FILE";
+    let plan = Fake::new()
+        .file("/bitnami/kafka/config/certs/kafka.keystore.jks", "")
+        .variable(NAME, "/missing")
+        .plan("");
+    assert_eq!(plan.variables["KAFKA_SSL_KEYSTORE_PASSWORD"], "");
+    assert_eq!(warnings(&plan), [NAME]);
+}
+
+#[test]
 fn only_confluents_file_is_layered_over_the_images() {
     let defaults = |file: &str, line: &str| {
         Fake::new()
@@ -307,6 +350,8 @@ fn commands_are_told_apart() {
     ] {
         assert_eq!(next(line), expected);
     }
+    let (_, own) = Fake::new().file("/bin/start", "").decide("start").unwrap();
+    assert_eq!(own, Next::Program(vec!["start".to_owned()]));
 }
 
 #[test]
@@ -369,6 +414,37 @@ fn redpandas_security_settings_apply_or_are_rejected() {
             .unwrap_err();
         assert!(rejection.input.contains("line 2"), "{rejection}");
     }
+}
+
+#[test]
+fn a_leftover_file_of_redpanda_is_ignored_unless_it_is_essential() {
+    const FILE: &str = "/etc/redpanda/redpanda.yaml";
+    const ALIAS: &str = "a: &a 1\nb: *a\n";
+    let with = |text: &str| Fake::new().variable("KAFKA_NODE_ID", "2").file(FILE, text);
+    for text in [
+        ALIAS,
+        "redpanda:\n  node_id: 3\n  enable_sasl: false\n  seed_servers: []\n",
+    ] {
+        let plan = with(text).plan("");
+        assert_eq!(
+            (option(&plan, "listeners"), warnings(&plan)),
+            (None, vec![FILE])
+        );
+        assert!(with(text).decide("redpanda start").is_err(), "{text}");
+    }
+    for line in [
+        "enable_sasl: true",
+        "log_retention_ms: null",
+        "data_directory: /disk",
+    ] {
+        let text = format!("{ALIAS}redpanda:\n  {line}\n");
+        assert!(with(&text).decide("").is_err(), "{line}");
+    }
+    let plan = with("rpk:\n  kafka_api:\n    sasl: {user: a}\n").plan("");
+    assert_eq!(
+        (option(&plan, "listeners"), warnings(&plan)),
+        (None, vec![])
+    );
 }
 
 #[test]
