@@ -7,12 +7,15 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use dohle_protocol::record_batch::{Batches, Records, verify_crc};
+use dohle_security::scram::ScramMechanism;
+use dohle_security::scram_client::ScramUser;
 use dohle_testkit::kafka::{Connection, succeeded};
 use dohle_testkit::messages::{self, text};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{
-    FindCoordinatorRequest, ListOffsetsRequest, MetadataRequest, TopicName,
+    FindCoordinatorRequest, ListOffsetsRequest, MetadataRequest, SaslAuthenticateRequest,
+    SaslHandshakeRequest, TopicName,
 };
 use kafka_protocol::protocol::Request;
 
@@ -51,8 +54,34 @@ impl Metadata {
     }
 }
 
+pub fn password(user: &str) -> String {
+    format!("{user}-secret")
+}
+
+fn log_in(connection: &mut Connection, name: &str) -> Result<()> {
+    let user = ScramUser {
+        mechanism: ScramMechanism::Sha256,
+        name: name.to_owned(),
+        password: password(name),
+        is_token: false,
+    };
+    let handshake = SaslHandshakeRequest::default().with_mechanism(text(user.mechanism.name()));
+    succeeded(connection.call(1, &handshake)?.error_code)?;
+    let mut exchange = |message: String| {
+        let request = SaslAuthenticateRequest::default().with_auth_bytes(message.into());
+        let response = connection.call(1, &request)?;
+        succeeded(response.error_code).map(|()| response.auth_bytes)
+    };
+    let nonce = rand::random::<u64>().to_string();
+    let (first, begun) = user.begin(&nonce);
+    let (proof, _) = begun.prove(&exchange(first)?).map_err(anyhow::Error::msg)?;
+    exchange(proof).map(drop)
+}
+
 pub struct Client {
     pub id: String,
+    /// The user as whom each connection logs in.
+    pub user: Option<&'static str>,
     bootstrap: Vec<String>,
     connections: BTreeMap<String, Connection>,
     metadata: Option<Metadata>,
@@ -62,6 +91,7 @@ impl Client {
     pub fn new(bootstrap: Vec<String>) -> Self {
         Self {
             id: "swarm".to_owned(),
+            user: None,
             bootstrap,
             connections: BTreeMap::new(),
             metadata: None,
@@ -103,7 +133,15 @@ impl Client {
     fn take_connection(&mut self, address: &str) -> Result<Connection> {
         let mut connection = match self.connections.remove(address) {
             Some(connection) => connection,
-            None => Connection::open(address, TIMEOUT).context(address.to_owned())?,
+            None => {
+                let mut connection =
+                    Connection::open(address, TIMEOUT).context(address.to_owned())?;
+                if let Some(user) = self.user {
+                    log_in(&mut connection, user)
+                        .with_context(|| format!("login of {user} at {address}"))?;
+                }
+                connection
+            }
         };
         connection.client_id = Some(self.id.clone());
         Ok(connection)

@@ -37,6 +37,8 @@ pub const LINK_SOURCE: u16 = 21;
 pub const CLONE: u16 = 22;
 pub const REHEARSAL: u16 = 23;
 pub const MAX_NODES: u16 = 6;
+/// Added to a slot for a second port of the same kind, at which nothing listens at first.
+pub const OTHER_PORT: u16 = 50;
 pub const HTTP_TOKEN: &str = "a-token-for-the-swarm-test";
 /// The limit of each node with `memory-limit`. It includes the page cache.
 const CGROUP_BYTES: u64 = 256 << 20;
@@ -68,6 +70,9 @@ pub struct Cluster {
     pub access_revision: AtomicU16,
     /// Clients bootstrap from the nodes with ids up to this one.
     pub last_bootstrap_node: u16,
+    /// Whether the producers, and whether the checks, use the secured listener that the careless operator adds.
+    pub applications_log_in: AtomicBool,
+    pub checks_log_in: AtomicBool,
     host: Ipv4Addr,
     nodes: Mutex<BTreeMap<u16, Node>>,
     pub store: ObjectStore,
@@ -93,6 +98,8 @@ impl Cluster {
             has_broker_retention: plan.has(Feature::BrokerRetention).into(),
             access_revision: AtomicU16::new(0),
             last_bootstrap_node: MAX_NODES,
+            applications_log_in: false.into(),
+            checks_log_in: false.into(),
             host: Ipv4Addr::new(127, b, c, d),
             nodes: Mutex::default(),
             namespaces: plan
@@ -229,13 +236,41 @@ impl Cluster {
             .collect()
     }
 
+    pub fn secured_bootstrap(&self) -> Vec<String> {
+        (1..=self.last_bootstrap_node)
+            .map(|id| self.address(id + OTHER_PORT))
+            .collect()
+    }
+
+    /// A client of the secured listener if there is a user, and otherwise of the open one.
+    pub fn client_of(&self, user: Option<&'static str>) -> Client {
+        let mut client = Client::new(match user {
+            Some(_) => self.secured_bootstrap(),
+            None => self.bootstrap(),
+        });
+        client.user = user;
+        client
+    }
+
     pub fn client(&self) -> Client {
-        Client::new(self.bootstrap())
+        self.client_of(
+            self.checks_log_in
+                .load(Ordering::Relaxed)
+                .then_some("tester"),
+        )
+    }
+
+    pub fn application_client(&self) -> Client {
+        self.client_of(
+            self.applications_log_in
+                .load(Ordering::Relaxed)
+                .then_some("alice"),
+        )
     }
 
     /// With `zones`, a client in a random zone, which sees its proxies as the leaders. Steps and checks need the real leaders, and use `client`.
     pub fn zoned_client(&self, random: &mut StdRng) -> Client {
-        let mut client = self.client();
+        let mut client = self.application_client();
         if self.plan.has(Feature::Zones) {
             client.id = format!("swarm,zone={}", self.rack(random.random_range(1..=3)));
         }

@@ -1,9 +1,12 @@
 //! The careless operator: one slip in a procedure of the manual may cost a node, but never a record or the quorum, and the cluster names it.
 //!
 //! `procedures` has the manual's steps as data, and `scenario` derives the slips from them. `trial` performs the steps on a cluster under load,
-//! `starts` starts a node wrongly, and `verdict` checks the outcome.
+//! `starts` starts a node wrongly, and `verdict` checks the outcome. `backups` has the steps of a restore, and `promises` checks the procedures
+//! during which clients may be unable to write.
 
+mod backups;
 mod procedures;
+mod promises;
 mod scenario;
 mod starts;
 #[cfg(test)]

@@ -1,8 +1,15 @@
-//! The manual's procedures that change a cluster's nodes, disks or replicas, as lists of steps. `tests` compares them with the manual.
+//! The manual's procedures as lists of steps. This file has those that change nodes, disks or replicas. `tests` compares them with the manual.
 //!
 //! Commands and options have placeholders in braces, which `Trial::expand` defines. Nodes 1 to 3 are the first voters.
 
+mod options;
+mod recovery;
+
 use self::Act::*;
+use crate::swarm::cluster::LINK_SOURCE;
+
+/// The machine of a single node outside the cluster, from which a cluster link copies.
+pub const SOURCE: u16 = LINK_SOURCE;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Act {
@@ -14,16 +21,43 @@ pub enum Act {
     Kill,
     /// Stops and starts the node, and waits until it is in sync.
     Restart,
-    /// Sets options in the node's file. Spaces separate them.
+    /// Sets options in the node's file. Spaces separate them, and an empty value removes the option.
     Edit(&'static str),
+    /// A rolling restart: `Edit` and `Restart` on nodes 1 to 3 in turn.
+    Roll(&'static str),
     EraseDisks,
     /// Copies the first log directory to `{disks}/third`.
     CopyFirstDisk,
+    /// Moves both log directories to `{disks}/service`.
+    MoveDisks,
+    /// Copies the node's disks to the backup.
+    BackUp,
+    /// Replaces the node's disks with the backup.
+    Unpack,
+    /// Adds only the backup's partition directories to the node's disks.
+    UnpackPartitions,
+    /// Kills nodes 1 to 3, and erases their disks.
+    LoseAllNodes,
+    /// Copies the bucket to `{dir}/earlier`.
+    CopyBucket,
     /// Another program takes the node's client port, as if the machine had lost that address.
     LoseAddress,
     /// A command line, without the options that locate the cluster.
     Run(&'static str),
+    /// The method and path of a request to the node's HTTP port.
+    Http(&'static str),
     Await(Condition),
+    Clients(ClientChange),
+}
+
+/// In a migration, `Stop` and `Start` apply only to the producer of the mirror topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClientChange {
+    Stop,
+    /// Starts the producers with the address of the cluster to which the step's machine belongs.
+    Start,
+    /// Moves the producers to the secured listener, as the user `alice`.
+    LogIn,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,6 +66,24 @@ pub enum Condition {
     InSync,
     NoReplicas,
     SecondDiskIsEmpty,
+    OpenListenerIsUnused,
+    /// The bucket has every record that was acknowledged before the wait.
+    BackedUp,
+    /// The source has all acknowledged offsets of the plain topic.
+    SourceHasRecords,
+}
+
+/// What must hold after a slip. `promises` has the checks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Promise {
+    /// The cluster keeps its quorum and its records, and accepts writes.
+    Available,
+    /// The same, but clients may be locked out until the operator resumes the procedure at the slip.
+    Logins,
+    /// The cluster has the records from before the backup. If it does not serve, it has them once the operator has started over.
+    Restore,
+    /// One of the two clusters has each record, and the operator is told of those that a promoted topic lacks.
+    Migration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,11 +117,18 @@ pub struct Procedure {
     pub name: &'static str,
     /// A page in `docs`, and the headings of its sections that describe the procedure.
     pub manual: (&'static str, &'static [&'static str]),
+    /// The pages and headings of other sections that have the same steps.
+    pub also: &'static [(&'static str, &'static str)],
+    pub promise: Promise,
     /// The number of nodes at the beginning.
     pub nodes: u16,
+    /// The changes to every machine's file before the first start, as in `Edit`.
+    pub options: &'static str,
     /// The events that lead to the procedure. They have no slips.
     pub setup: &'static [Step],
     pub steps: &'static [Step],
+    /// The steps that clear away a failed attempt, before the operator starts over.
+    pub reset: &'static [Step],
     /// Whether the only step is a start, to which the slips of `starts` apply.
     pub has_start_slips: bool,
 }
@@ -77,9 +136,13 @@ pub struct Procedure {
 const THREE_NODES: Procedure = Procedure {
     name: "",
     manual: ("", &[]),
+    also: &[],
+    promise: Promise::Available,
     nodes: 3,
+    options: "",
     setup: &[],
     steps: &[],
+    reset: &[],
     has_start_slips: false,
 };
 const FOUR_NODES: Procedure = Procedure {
@@ -110,7 +173,13 @@ const USE_SECURED_LISTENER: Act = Edit("inter.broker.listener.name=SECURED");
 pub const MOVE_LISTENER: Act = Edit("listeners=CLIENT://{other-client}");
 pub const ADVERTISE_MOVED_LISTENER: Act = Edit("advertised.listeners=CLIENT://{other-client}");
 
-pub const PROCEDURES: &[Procedure] = &[
+pub fn all() -> impl Iterator<Item = &'static Procedure> {
+    [PROCEDURES, options::PROCEDURES, recovery::PROCEDURES]
+        .into_iter()
+        .flatten()
+}
+
+const PROCEDURES: &[Procedure] = &[
     Procedure {
         name: "add-broker",
         manual: ("replicas.md", &["Add a node"]),
@@ -271,6 +340,7 @@ pub const PROCEDURES: &[Procedure] = &[
     Procedure {
         name: "rolling-restart",
         manual: ("upgrading.md", &["Rolling upgrade"]),
+        also: &[("memory.md", "If a broker is short of memory")],
         steps: &[
             on(1, Stop),
             on(1, Start),
@@ -307,6 +377,7 @@ pub const PROCEDURES: &[Procedure] = &[
         setup: &[on(1, Kill)],
         steps: &[on(1, Start)],
         has_start_slips: true,
+        ..THREE_NODES
     },
     Procedure {
         name: "replace-disk",
@@ -322,6 +393,21 @@ pub const PROCEDURES: &[Procedure] = &[
             on(2, CopyFirstDisk),
             on(2, Edit("log.dirs={disks}/third,{disks}/second")),
             on(2, Start),
+        ],
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "move-to-service",
+        manual: ("packages.md", &["Move a node to the service"]),
+        steps: &[
+            on(2, Stop),
+            on(
+                2,
+                Edit("log.dirs={disks}/service/first,{disks}/service/second"),
+            ),
+            on(2, MoveDisks),
+            on(2, Start),
+            on(2, IN_SYNC),
         ],
         ..THREE_NODES
     },

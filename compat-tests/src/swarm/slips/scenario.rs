@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::procedures::{Act, PROCEDURES, Procedure, REPLACE, Step, UNREGISTER, on};
+use super::procedures::{
+    self, Act, ClientChange, Procedure, Promise, REPLACE, SOURCE, Step, UNREGISTER, on,
+};
 use super::starts::WrongStart;
 
 /// The first number is the index of a step, and the second is a node.
@@ -12,6 +14,8 @@ pub enum Slip {
     /// The control: every step must succeed.
     None,
     Skip(usize),
+    /// A rolling restart omits the node.
+    SkipNode(usize, u16),
     Repeat(usize),
     SwapWithNext(usize),
     /// The step is typed on another node's machine.
@@ -32,18 +36,29 @@ pub struct Scenario {
 }
 
 impl Act {
-    /// Whether the act only changes files or waits. Repeating it changes nothing, and neither does the failure of another node.
-    fn is_passive(self) -> bool {
+    fn changes_files(self) -> bool {
         matches!(
             self,
-            Self::Edit(_) | Self::EraseDisks | Self::CopyFirstDisk | Self::Await(_)
+            Self::Edit(_)
+                | Self::EraseDisks
+                | Self::CopyFirstDisk
+                | Self::MoveDisks
+                | Self::BackUp
+                | Self::Unpack
         )
+    }
+
+    /// Whether the act involves no running node. Repeating it changes nothing, and neither does the failure of another node.
+    fn is_passive(self) -> bool {
+        self.changes_files() || matches!(self, Self::Await(_) | Self::Clients(_))
     }
 
     fn depends_on_machine(self) -> bool {
         match self {
-            Self::Run(line) => line.contains("{local-") || line.contains("{disks}"),
-            Self::Await(_) => false,
+            Self::Run(line) => {
+                line.contains("{local-") || line.contains("{disks}") || is_offline(line)
+            }
+            Self::Await(_) | Self::Roll(_) | Self::Clients(_) => false,
             _ => true,
         }
     }
@@ -53,20 +68,38 @@ impl Act {
     }
 }
 
+/// Whether a command works on the files of its machine.
+pub fn is_offline(line: &str) -> bool {
+    let commands = [
+        "dohle standalone",
+        "dohle restore",
+        "dohle log adopt",
+        "dohle check",
+    ];
+    commands.iter().any(|command| line.starts_with(command))
+}
+
+/// The steps of a rolling restart on some of the nodes.
+pub fn roll(options: &'static str, nodes: impl Iterator<Item = u16>) -> Vec<Step> {
+    let turn = |node| [on(node, Act::Edit(options)), on(node, Act::Restart)];
+    nodes.flat_map(turn).collect()
+}
+
 /// Whether one step only changes files, and the other does not run on that machine.
 fn are_independent(first: Step, second: Step) -> bool {
-    let changes_files = |step: Step| step.act.is_passive() && !matches!(step.act, Act::Await(_));
-    first.machine != second.machine && (changes_files(first) || changes_files(second))
+    first.machine != second.machine && (first.act.changes_files() || second.act.changes_files())
 }
 
 impl Procedure {
     /// The nodes that run after the first `count` steps.
     pub(super) fn running_after(&self, count: usize) -> BTreeSet<u16> {
         let mut running = BTreeSet::from_iter(1..=self.nodes);
+        running.extend((self.promise == Promise::Migration).then_some(SOURCE));
         for step in self.setup.iter().chain(&self.steps[..count]) {
             match step.act {
                 Act::Start | Act::Launch => drop(running.insert(step.machine)),
                 Act::Stop | Act::Kill => drop(running.remove(&step.machine)),
+                Act::LoseAllNodes => running.clear(),
                 _ => {}
             }
         }
@@ -80,6 +113,10 @@ impl Procedure {
             others.find(|node| running.contains(node))
         };
         let mut slips = vec![Slip::Skip(index)];
+        if let Act::Roll(_) = step.act {
+            // The first node to restart, and the last.
+            slips.extend([1, 3].map(|node| Slip::SkipNode(index, node)));
+        }
         if !step.act.is_passive() && step.act != Act::Stop {
             slips.push(Slip::Repeat(index));
         }
@@ -88,7 +125,9 @@ impl Procedure {
         {
             slips.push(Slip::SwapWithNext(index));
         }
-        if let Some(node) = other([1, 3, 2]) {
+        // A restore begins on machines that are all stopped.
+        let stopped = (self.nodes > 1 && step.node == 1).then_some(3);
+        if let Some(node) = other([1, 3, 2]).or(stopped) {
             slips.extend(
                 step.act
                     .depends_on_machine()
@@ -102,6 +141,15 @@ impl Procedure {
                 Some(step.node).filter(|node| step.act.names_node() && running.contains(node));
             let down = other([3, 1, 2]).into_iter().chain(own);
             slips.extend(down.map(|node| Slip::WhileDown(index, node)));
+        }
+        // The operator confuses the two clusters, or the source is down.
+        if running.contains(&SOURCE) && step.machine != SOURCE {
+            if matches!(step.act, Act::Run(_) | Act::Clients(ClientChange::Start)) {
+                slips.push(Slip::OnMachine(index, SOURCE));
+            }
+            if matches!(step.act, Act::Run(line) if line.starts_with("dohle link")) {
+                slips.push(Slip::WhileDown(index, SOURCE));
+            }
         }
         slips
     }
@@ -130,13 +178,17 @@ impl Scenario {
             let slips = procedure.slips().into_iter();
             slips.map(move |slip| Self { procedure, slip })
         };
-        PROCEDURES.iter().flat_map(of).collect()
+        procedures::all().flat_map(of).collect()
     }
 
     /// The page and the sections that describe the procedure.
     pub fn source(&self) -> String {
         let (page, headings) = self.procedure.manual;
-        format!("docs/{page}: {}", headings.join("; "))
+        let others = self.procedure.also.iter();
+        let others: String = others
+            .map(|(page, heading)| format!("; docs/{page}: {heading}"))
+            .collect();
+        format!("docs/{page}: {}{others}", headings.join("; "))
     }
 
     pub fn is_control(&self) -> bool {
@@ -148,6 +200,10 @@ impl Scenario {
         let mut steps = self.procedure.steps.to_vec();
         match self.slip {
             Slip::Skip(index) => drop(steps.remove(index)),
+            Slip::SkipNode(index, omitted) => {
+                let turns = self.turns(index, |node| node != omitted);
+                steps.splice(index..=index, turns);
+            }
             Slip::Repeat(index) => steps.insert(index, steps[index]),
             Slip::SwapWithNext(index) => steps.swap(index, index + 1),
             Slip::OnMachine(index, machine) => steps[index].machine = machine,
@@ -156,6 +212,33 @@ impl Scenario {
             Slip::None | Slip::WhileDown(..) | Slip::Start(_) => {}
         }
         steps
+    }
+
+    /// The turns of some nodes in the rolling restart at `index`.
+    fn turns(&self, index: usize, includes: impl Fn(u16) -> bool) -> Vec<Step> {
+        let Act::Roll(options) = self.procedure.steps[index].act else {
+            unreachable!("only a rolling restart can omit a node");
+        };
+        roll(options, (1..=3).filter(|node| includes(*node)))
+    }
+
+    /// The correct steps from the slip on.
+    pub(super) fn remaining_steps(&self) -> Vec<Step> {
+        let steps = self.procedure.steps;
+        match self.slip {
+            Slip::SkipNode(index, omitted) => [
+                &self.turns(index, |node| node == omitted),
+                &steps[index + 1..],
+            ]
+            .concat(),
+            Slip::Repeat(index) => steps[index + 1..].to_vec(),
+            Slip::Skip(index)
+            | Slip::SwapWithNext(index)
+            | Slip::OnMachine(index, _)
+            | Slip::ForNode(index, _)
+            | Slip::WhileDown(index, _) => steps[index..].to_vec(),
+            Slip::None | Slip::Start(_) | Slip::StartAfterRemoval(_) => Vec::new(),
+        }
     }
 }
 
@@ -166,6 +249,7 @@ impl fmt::Display for Scenario {
         match self.slip {
             Slip::None => write!(f, "no-slip"),
             Slip::Skip(index) => write!(f, "step-{}-skipped", index + 1),
+            Slip::SkipNode(index, node) => write!(f, "step-{}-without-node-{node}", index + 1),
             Slip::Repeat(index) => write!(f, "step-{}-repeated", index + 1),
             Slip::SwapWithNext(index) => write!(f, "step-{}-after-{}", index + 1, index + 2),
             Slip::OnMachine(index, node) => write!(f, "step-{}-on-machine-{node}", index + 1),

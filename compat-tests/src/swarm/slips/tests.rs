@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use super::Scenario;
-use super::procedures::{Act, PROCEDURES};
+use super::procedures::{self, Act};
 
 /// The sections with steps that have no procedure here, by reason.
 const OMITTED: &[(&str, &[(&str, &str)])] = &[
@@ -20,56 +20,23 @@ const OMITTED: &[(&str, &[(&str, &str)])] = &[
         ],
     ),
     (
-        "it begins after data is lost, so the promise no longer applies",
-        &[
-            ("backup.md", "Rehearse a restore"),
-            ("recovery.md", "A topic, through a temporary node"),
-            ("recovery.md", "A topic's metadata"),
-            ("recovery.md", "All nodes, with a node's backup"),
-            ("recovery.md", "All nodes, with the bucket"),
-            ("recovery.md", "After a restore"),
-            ("recovery.md", "Take the bucket over"),
-        ],
+        "it needs the binaries of two earlier releases",
+        &[("upgrading.md", "From 0.5.0 to 0.4.0")],
     ),
     (
-        "for the nodes, it is a restart, a rolling restart or a copy of the first disk",
-        &[
-            ("audit.md", "Write to a topic"),
-            ("backup.md", "Back up a node"),
-            ("monitoring.md", "Logging"),
-            ("packages.md", "Move a node to the service"),
-            (
-                "securing-a-running-cluster.md",
-                "Clients of the schema registry",
-            ),
-            ("upgrading.md", "From 0.5.0 to 0.4.0"),
-            ("zones.md", "Replicate through a bucket"),
-        ],
+        "it needs a Redpanda cluster; its steps for the records are those of `migrate-with-link`",
+        &[("migrating.md", "Migrate from Redpanda")],
     ),
     (
-        "it changes only clients, or needs workloads that log in",
-        &[
-            ("memory.md", "If a broker is short of memory"),
-            (
-                "securing-a-running-cluster.md",
-                "1. Create an administrator",
-            ),
-            ("securing-a-running-cluster.md", "3. Move the clients"),
-            (
-                "securing-a-running-cluster.md",
-                "5. Remove the open listener",
-            ),
-        ],
+        "its steps only start and stop applications, and change neither cluster",
+        &[("migrating.md", "Migrate without copying")],
     ),
     (
-        "it needs another product's cluster",
-        &[
-            ("migrating.md", "1. Start dohle next to Kafka"),
-            ("migrating.md", "2. Create the link"),
-            ("migrating.md", "3. Move the clients"),
-            ("migrating.md", "Migrate without copying"),
-            ("migrating.md", "Migrate from Redpanda"),
-        ],
+        "it turns on `http.tls`, and the checks read the nodes' status pages without TLS",
+        &[(
+            "securing-a-running-cluster.md",
+            "Clients of the schema registry",
+        )],
     ),
     (
         "its list is not a procedure",
@@ -120,20 +87,31 @@ fn sections(page: &str) -> Vec<(&str, bool)> {
 #[test]
 fn each_procedure_has_its_headings_and_commands_in_the_manual() {
     let pages = pages();
-    for procedure in PROCEDURES {
+    for procedure in procedures::all() {
         let (name, headings) = procedure.manual;
-        let sections = sections(&pages[name]);
-        for heading in headings {
-            let exists = sections.iter().any(|section| section.0 == *heading);
+        let own = headings.iter().map(|heading| (name, *heading));
+        for (name, heading) in own.chain(procedure.also.iter().copied()) {
+            let exists = sections(&pages[name])
+                .iter()
+                .any(|section| section.0 == heading);
             assert!(exists, "docs/{name} has no section {heading:?}");
         }
         for step in procedure.steps {
             let Act::Run(command) = step.act else {
                 continue;
             };
-            // The manual has other values and topics.
+            // The manual has other values, topics and users. It confirms on a terminal, and often omits the login.
             let is_fixed = |word: &&str| {
-                !["plain", "compacted", "--to"].contains(word) && !word.contains(['{', ',', '='])
+                ![
+                    "plain",
+                    "compacted",
+                    "rescue",
+                    "--to",
+                    "--yes",
+                    "--command-config",
+                ]
+                .contains(word)
+                    && !word.contains(['{', ',', '=', '/'])
             };
             let words: Vec<_> = command.split(' ').filter(is_fixed).collect();
             let page = pages[name].replace("\\\n", "");
@@ -153,7 +131,9 @@ fn each_section_with_steps_is_a_procedure_or_is_omitted_for_a_reason() {
         let with_steps = sections(page).into_iter().filter(|section| section.1);
         remaining.extend(with_steps.map(|section| (name.as_str(), section.0)));
     }
-    for (name, headings) in PROCEDURES.iter().map(|procedure| procedure.manual) {
+    for procedure in procedures::all() {
+        let (name, headings) = procedure.manual;
+        remaining.retain(|section| !procedure.also.contains(section));
         remaining.retain(|section| section.0 != name || !headings.contains(&section.1));
     }
     for (reason, sections) in OMITTED {
@@ -197,4 +177,8 @@ fn slips_have_unique_names_and_change_the_steps() {
         acts("replace-disk/step-2-on-machine-1"),
         [stop, (1, Act::EraseDisks), start, wait]
     );
+    let machines = acts("write-audit-topic/step-1-without-node-1")
+        .into_iter()
+        .map(|step| step.0);
+    assert_eq!(Vec::from_iter(machines), [2, 2, 3, 3]);
 }

@@ -6,31 +6,32 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::sync::Mutex;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use dohle_testkit::process::log_tail;
-use dohle_testkit::wait;
+use dohle_testkit::{http, wait};
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::procedures::{Act, CLUSTER_OPTIONS, Condition, Step, on};
-use super::scenario::{Scenario, Slip};
+use super::procedures::{Act, CLUSTER_OPTIONS, Condition, Promise, SOURCE, Step, on};
+use super::scenario::{Scenario, Slip, is_offline, roll};
 use crate::binary;
 use crate::ensemble::Nodes as _;
-use crate::swarm::cluster::{self, Cluster};
+use crate::swarm::client::{TIMEOUT, password};
+use crate::swarm::cluster::{self, Cluster, OTHER_PORT};
 use crate::swarm::model::Violation;
 use crate::swarm::node::{self, Port, copy_dir};
 use crate::swarm::plan::{Feature, Plan};
-use crate::swarm::topics::Topic;
+use crate::swarm::topics::{MIRRORED, Topic};
 use crate::swarm::workloads::{self, Shared};
 use crate::swarm::{Finish, lock};
 
 /// How long the operator waits for a step after a slip.
 const PATIENCE: Duration = Duration::from_secs(20);
 const MACHINES: u16 = 5;
-/// Added to a slot for a second port of the same kind, at which nothing listens at first.
-const OTHER_PORT: u16 = 50;
 
 /// The options that only the test needs. No slip removes them, so no node falls back to a default port.
 const TEST_OPTIONS: &str = "http.listen={http} listener.security.protocol.map=CLIENT:PLAINTEXT inter.broker.listener.name=CLIENT
@@ -41,7 +42,7 @@ const NODE_OPTIONS: &str = "node.id={id} log.dirs={disks}/first,{disks}/second l
 
 type File = BTreeMap<String, String>;
 
-fn lines(options: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
+pub fn lines(options: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
     options
         .split_whitespace()
         .filter_map(|option| option.split_once('='))
@@ -72,6 +73,8 @@ pub struct Trial<'a> {
     pub scenario: &'a Scenario,
     /// Each machine's configuration file, without the slip of a start.
     pub files: BTreeMap<u16, File>,
+    /// The file with which each node was last started.
+    pub launched: BTreeMap<u16, File>,
     /// The nodes that the operator has started and not stopped, with the length of their logs at the start.
     pub started: BTreeMap<u16, usize>,
     /// The nodes that the operator has stopped, and those whose disks the operator has erased.
@@ -82,6 +85,16 @@ pub struct Trial<'a> {
     pub cluster_id: String,
     /// The errors and findings that the operator has seen.
     pub messages: Vec<String>,
+    /// The output of the operator's commands.
+    pub printed: Mutex<Vec<String>>,
+    /// Whether the operator has abandoned the procedure.
+    pub has_failed: bool,
+    /// When the operator last began to stop a node.
+    pub stopped_at: Instant,
+    /// The first backup has every record that was acknowledged before this time.
+    pub backup_time: Option<Instant>,
+    /// The cluster's directory in the bucket.
+    pub backup_name: String,
     patience: Duration,
 }
 
@@ -92,9 +105,10 @@ pub fn run(scenario: &Scenario, seed: u64, dir: &Path) -> Result<Vec<String>> {
         Feature::Tombstones,
         Feature::OldTimestamps,
     ];
+    let mirrored = (scenario.procedure.promise == Promise::Migration).then_some(Feature::Mirrored);
     let plan = Plan {
         seed,
-        features: features.into(),
+        features: features.into_iter().chain(mirrored).collect(),
         steps: Vec::new(),
     };
     let mut cluster = Cluster::new(&plan, dir.to_owned(), &binary::dohle()?)?;
@@ -130,32 +144,46 @@ impl<'a> Trial<'a> {
             cluster,
             scenario,
             files: BTreeMap::new(),
+            launched: BTreeMap::new(),
             started: BTreeMap::new(),
             stopped: BTreeSet::new(),
             erased: BTreeSet::new(),
             hidden: Vec::new(),
             cluster_id: String::new(),
             messages: Vec::new(),
+            printed: Mutex::default(),
+            has_failed: false,
+            stopped_at: Instant::now(),
+            backup_time: None,
+            backup_name: String::new(),
             patience: wait::SOON,
         };
         cluster.note(&scenario.to_string());
-        for node in 1..=MACHINES {
+        for node in (1..=MACHINES).chain([SOURCE]) {
             cluster.add(node)?;
             trial.edit(node, lines(cluster::OPTIONS).chain(lines(TEST_OPTIONS)))?;
             match (nodes, node) {
-                (1, 1) => trial.edit(node, lines(NODE_OPTIONS))?,
+                (1, 1) | (_, SOURCE) => trial.edit(node, lines(NODE_OPTIONS))?,
                 _ => trial.edit(node, standard_lines(node))?,
             }
+            trial.edit(node, lines(scenario.procedure.options))?;
         }
         (1..=nodes).try_for_each(|node| trial.require(on(node, Act::Launch)))?;
         (1..=nodes).try_for_each(|node| cluster.wait_until_ready(node))?;
         trial.cluster_id = cluster.ensemble(1)?["cluster_id"].to_string();
         (1..=nodes).try_for_each(|node| trial.wait_for(node, Condition::InSync))?;
+        match scenario.procedure.promise {
+            Promise::Migration => trial.require(on(SOURCE, Act::Start))?,
+            Promise::Logins => {
+                trial.command(1, "DOHLE_PASSWORD=tester-secret dohle users set tester")?
+            }
+            Promise::Available | Promise::Restore => {}
+        }
         for topic in &shared.topics {
             let (name, configs) = (topic.name, topic.configs.join(" --config "));
             let line =
                 format!("dohle topics create {name} --partitions {MACHINES} --config {configs}");
-            trial.command(1, &line)?;
+            trial.command(if name == MIRRORED { SOURCE } else { 1 }, &line)?;
         }
         Ok(trial)
     }
@@ -171,6 +199,7 @@ impl<'a> Trial<'a> {
             .setup
             .iter()
             .try_for_each(|step| self.require(*step))?;
+        lock(&self.printed).clear();
         if slip != Slip::None {
             self.patience = PATIENCE;
         }
@@ -183,8 +212,18 @@ impl<'a> Trial<'a> {
             _ => self.perform_steps()?,
         }
         self.patience = wait::SOON;
+        match procedure.promise {
+            Promise::Available => self.check_availability()?,
+            Promise::Logins => self.check_logins()?,
+            Promise::Restore => self.check_restore()?,
+            Promise::Migration => self.check_migration()?,
+        }
+        self.check_panics()
+    }
+
+    pub fn check_availability(&mut self) -> Result<()> {
         // No cluster stays available if the operator takes two of three nodes away, or its only node.
-        let is_available = match procedure.nodes {
+        let is_available = match self.scenario.procedure.nodes {
             1 => self.is_ready_or_exits(1)?,
             _ => self.stopped.union(&self.erased).count() <= 1,
         };
@@ -195,7 +234,7 @@ impl<'a> Trial<'a> {
         if self.correct()? || !is_available {
             self.check_promises().context("after the correction")?;
         }
-        self.check_panics()
+        Ok(())
     }
 
     fn perform_steps(&mut self) -> Result<()> {
@@ -208,6 +247,7 @@ impl<'a> Trial<'a> {
                 self.cluster.note(&format!("the operator stops: {error:#}"));
                 self.messages
                     .push(format!("{error:#}").replace('\n', " | "));
+                self.has_failed = true;
                 break;
             }
         }
@@ -216,19 +256,24 @@ impl<'a> Trial<'a> {
 
     /// The inner result is that of the step.
     fn perform_while_down(&mut self, step: Step, node: u16) -> Result<Result<()>> {
-        let is_whole = self.stopped.is_empty() && self.scenario.procedure.nodes > 1;
+        let procedure = self.scenario.procedure;
+        let is_whole =
+            self.stopped.is_empty() && procedure.nodes > 1 && procedure.promise != Promise::Restore;
         self.require(on(node, Act::Kill))?;
         let outcome = self.perform(step);
         if is_whole && self.stopped.len() == 1 {
             self.check_quorum().context("while the node is down")?;
             self.check_writes().context("while the node is down")?;
         }
-        self.require(on(node, Act::Start))?;
+        // A rolling restart may have started the node.
+        if !self.cluster.is_running(node) {
+            self.require(on(node, Act::Start))?;
+        }
         Ok(outcome)
     }
 
     /// Undoes a wrong start, and starts the nodes that should be running. Returns whether there was anything to do.
-    fn correct(&mut self) -> Result<bool> {
+    pub fn correct(&mut self) -> Result<bool> {
         let procedure = self.scenario.procedure;
         if let Slip::Start(_) = self.scenario.slip {
             self.require(on(procedure.steps[0].machine, Act::Stop))?;
@@ -255,7 +300,7 @@ impl<'a> Trial<'a> {
         Ok(self.perform(step).map_err(failed)?)
     }
 
-    fn perform(&mut self, step: Step) -> Result<()> {
+    pub fn perform(&mut self, step: Step) -> Result<()> {
         let (cluster, node) = (self.cluster, step.machine);
         cluster.note(&format!("{step:?}"));
         cluster.check()?;
@@ -274,11 +319,13 @@ impl<'a> Trial<'a> {
                         log.lines().last().unwrap_or_default()
                     );
                 }
+                self.follow_listeners();
                 Ok(())
             }
             Act::Stop | Act::Kill => {
                 self.started.remove(&node);
-                self.stopped.insert(node);
+                self.stopped.extend((node != SOURCE).then_some(node));
+                self.stopped_at = Instant::now();
                 let is_clean = step.act == Act::Stop;
                 cluster.stop(node, if is_clean { Signal::TERM } else { Signal::KILL })
             }
@@ -290,6 +337,9 @@ impl<'a> Trial<'a> {
                 })
             }
             Act::Edit(options) => self.edit(node, lines(options)),
+            Act::Roll(options) => roll(options, 1..=3)
+                .into_iter()
+                .try_for_each(|step| self.perform(step)),
             Act::EraseDisks => {
                 self.erased.insert(node);
                 // A running node creates new files meanwhile.
@@ -300,6 +350,27 @@ impl<'a> Trial<'a> {
             Act::CopyFirstDisk => {
                 let disks = self.disks(node);
                 copy_dir(&disks.join("first"), &disks.join("third"))
+            }
+            Act::MoveDisks => {
+                let disks = self.disks(node);
+                fs::create_dir_all(disks.join("service"))?;
+                let move_dir =
+                    |name| fs::rename(disks.join(name), disks.join("service").join(name));
+                Ok(["first", "second"].into_iter().try_for_each(move_dir)?)
+            }
+            Act::BackUp => self.back_up(node),
+            Act::Unpack => self.unpack(node),
+            Act::UnpackPartitions => self.unpack_partitions(node),
+            Act::LoseAllNodes => self.lose_all_nodes(),
+            Act::CopyBucket => self.copy_bucket(),
+            Act::Clients(change) => {
+                self.change_clients(change, node);
+                Ok(())
+            }
+            Act::Http(request) => {
+                let (status, body) = http::call(&cluster.http(node), request, "", "", TIMEOUT)?;
+                ensure!(status < 300, "{request} fails: {status} {body}");
+                Ok(())
             }
             Act::LoseAddress => {
                 let [taken, closed] = [node, 99].map(|slot| cluster.at(Port::Client, slot));
@@ -315,16 +386,32 @@ impl<'a> Trial<'a> {
             .get("listeners")
             .and_then(|all| all.split(',').next()?.strip_prefix("CLIENT://"));
         lock(&self.shared.listeners).extend(listener.map(|address| (node, address.to_owned())));
+        self.launched.insert(node, file.clone());
         let log = self
             .cluster
             .with(node, |node| node.configure(file).map(|()| node.log()))?;
-        self.started
-            .insert(node, fs::read(log).map_or(0, |log| log.len()));
+        if node != SOURCE {
+            self.started
+                .insert(node, fs::read(log).map_or(0, |log| log.len()));
+        }
         self.stopped.remove(&node);
         self.cluster.start(node)?;
         // One slip may cost a node.
         self.cluster.with(node, |node| node.may_exit = true);
         Ok(())
+    }
+
+    /// Moves the checks to the secured listener once a running node lacks the open one.
+    fn follow_listeners(&self) {
+        let cluster = self.cluster;
+        let is_closed = |node: &u16| {
+            let listeners = self.launched[node].get("listeners");
+            cluster.is_running(*node) && listeners.is_some_and(|all| !all.contains("CLIENT://"))
+        };
+        if self.started.keys().any(is_closed) {
+            cluster.checks_log_in.store(true, Ordering::Relaxed);
+            *lock(&self.shared.listeners) = (1..).zip(cluster.secured_bootstrap()).collect();
+        }
     }
 
     pub fn is_ready(&self, node: u16) -> bool {
@@ -340,7 +427,7 @@ impl<'a> Trial<'a> {
         Ok(self.is_ready(node))
     }
 
-    fn wait(&self, what: &str, condition: impl Fn() -> bool) -> Result<()> {
+    pub fn wait(&self, what: &str, condition: impl Fn() -> bool) -> Result<()> {
         wait::until(what, self.patience, || {
             let is_met = condition();
             if !is_met {
@@ -350,7 +437,11 @@ impl<'a> Trial<'a> {
         })
     }
 
-    fn wait_for(&self, node: u16, condition: Condition) -> Result<()> {
+    fn wait_for(&mut self, node: u16, condition: Condition) -> Result<()> {
+        let began = Instant::now();
+        if condition == Condition::BackedUp {
+            self.backup_time.get_or_insert(began);
+        }
         self.wait(
             &format!("{condition:?} for node {node}"),
             || match condition {
@@ -363,8 +454,23 @@ impl<'a> Trial<'a> {
                 Condition::SecondDiskIsEmpty => {
                     partition_dirs(&self.disks(node).join("second")).is_empty()
                 }
+                Condition::OpenListenerIsUnused => (1..=3).all(|node| {
+                    let connections =
+                        self.gauge(node, "dohle_listener_connections{listener=\"CLIENT\"}");
+                    connections.is_none_or(|count| count == 0.0)
+                }),
+                Condition::BackedUp => self.is_backed_up(began),
+                Condition::SourceHasRecords => self.source_has_records(),
             },
         )
+    }
+
+    /// The highest value of the metrics whose lines begin with `name`.
+    pub fn gauge(&self, node: u16, name: &str) -> Option<f64> {
+        let metrics = self.cluster.http_get(node, "/metrics").ok()?;
+        let lines = metrics.lines().filter(|line| line.starts_with(name));
+        let values = lines.filter_map(|line| line.rsplit(' ').next()?.parse().ok());
+        values.reduce(f64::max)
     }
 
     pub fn disks(&self, node: u16) -> PathBuf {
@@ -378,10 +484,11 @@ impl<'a> Trial<'a> {
     ) -> Result<()> {
         for (name, value) in lines {
             let value = self.expand(value, on(node, Act::Start))?;
-            self.files
-                .entry(node)
-                .or_default()
-                .insert(name.to_owned(), value);
+            let file = self.files.entry(node).or_default();
+            match value.is_empty() {
+                true => file.remove(name),
+                false => file.insert(name.to_owned(), value),
+            };
         }
         let file = self.files[&node].clone();
         self.cluster.with(node, |node| node.configure(file))
@@ -389,24 +496,46 @@ impl<'a> Trial<'a> {
 
     /// Runs a command of the manual on a node's machine.
     pub fn command(&self, machine: u16, line: &str) -> Result<()> {
+        let (variable, line) = match line.split_once(' ') {
+            Some((variable, rest)) if variable.contains('=') => (Some(variable), rest),
+            _ => (None, line),
+        };
         let (program, arguments) = line.split_once(' ').context("no arguments")?;
         let path = self.cluster.dir.join(program);
         if !path.exists() {
             std::os::unix::fs::symlink(fs::canonicalize(binary::dohle()?)?, &path)?;
         }
-        let bootstrap = format!("--bootstrap-server {}", self.cluster.bootstrap().join(","));
+        let brokers = match machine {
+            SOURCE => vec![self.cluster.address(SOURCE)],
+            _ if program == "dohle" && line.contains("--command-config") => {
+                self.cluster.secured_bootstrap()
+            }
+            _ => self.cluster.bootstrap(),
+        };
+        let bootstrap = format!("--bootstrap-server {}", brokers.join(","));
+        let uses_http = ["drain", "link", "bucket"]
+            .iter()
+            .any(|name| arguments.starts_with(name));
         let arguments = match program {
-            "dohle" if arguments.starts_with("drain") => format!("{arguments} --config dohle.toml"),
+            "dohle" if uses_http || is_offline(line) => format!("{arguments} --config dohle.toml"),
             "dohle" | "kafka-cluster.sh" => format!("{arguments} {bootstrap}"),
             _ => format!("{bootstrap} {arguments}"),
         };
-        self.run(machine, &path, &arguments)
+        match variable {
+            Some(variable) => self.run(
+                machine,
+                Path::new("env"),
+                &format!("{variable} {} {arguments}", path.display()),
+            ),
+            None => self.run(machine, &path, &arguments),
+        }
     }
 
     fn run(&self, machine: u16, program: &Path, arguments: &str) -> Result<()> {
         let dir = self.cluster.with(machine, |node| node.dir.clone());
         let output = node::run(program, &dir, arguments, self.patience)?;
         let printed = output.text.split_once('\n').unwrap_or_default().1;
+        lock(&self.printed).extend(printed.lines().map(str::to_owned));
         ensure!(output.succeeded, "`{arguments}` fails: {}", printed.trim());
         Ok(())
     }
@@ -425,6 +554,16 @@ impl<'a> Trial<'a> {
         let value = match name {
             "id" => step.node.to_string(),
             "disks" => self.disks(step.machine).display().to_string(),
+            "dir" => self.cluster.dir.display().to_string(),
+            "source" => at(Port::Client, SOURCE),
+            "choice-of-backup" => self.choice_of_backup(),
+            "admin" | "rescue" | "tester" => {
+                let text = format!(
+                    "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-SHA-256\nsasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required username=\"{name}\" password=\"{}\";\n",
+                    password(name)
+                );
+                self.write(&format!("{name}.properties"), &text)?
+            }
             "client" => at(Port::Client, step.node),
             "other-client" => at(Port::Client, step.node + OTHER_PORT),
             "http" => at(Port::Http, step.node),

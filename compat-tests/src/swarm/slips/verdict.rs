@@ -4,24 +4,32 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use dohle_testkit::kafka::succeeded;
+use dohle_testkit::messages::text;
 use dohle_testkit::wait;
+use kafka_protocol::messages::IncrementalAlterConfigsRequest;
+use kafka_protocol::messages::incremental_alter_configs_request::{
+    AlterConfigsResource, AlterableConfig,
+};
 use rand::{SeedableRng as _, rngs::StdRng};
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use super::procedures::{Act, Promise, on};
 use super::scenario::Slip;
 use super::trial::Trial;
 use crate::ensemble::Nodes as _;
 use crate::spoken::{self, each, number};
 use crate::swarm::checks::{self, eventually};
-use crate::swarm::client::Metadata;
+use crate::swarm::client::{Client, Metadata};
 use crate::swarm::model::Violation;
-use crate::swarm::now_ms;
-use crate::swarm::topics::{PLAIN, Topic};
+use crate::swarm::topics::{MIRRORED, PLAIN, Topic};
 use crate::swarm::workloads::Producer;
 use crate::swarm::workloads::registers::request;
+use crate::swarm::{lock, now_ms};
 
 /// How long the balancer gets to make a slip worse. It waits 15 s for the load report of an unreachable broker.
 const BALANCER_WAIT: Duration = Duration::from_secs(25);
@@ -42,7 +50,7 @@ const REFUSALS: [&str; 6] = [
 pub struct Survey {
     ensemble: Value,
     balance: Value,
-    metadata: Metadata,
+    pub metadata: Metadata,
 }
 
 fn ids<'a>(list: impl Iterator<Item = &'a Value>) -> BTreeSet<u16> {
@@ -96,20 +104,30 @@ impl Survey {
 }
 
 /// A lasting effect of a slip.
-struct Effect {
+pub struct Effect {
     description: String,
     /// A message names the effect if it contains one of these.
     words: Vec<String>,
     /// A node that refuses to serve may name the effect itself. Otherwise, `dohle explain` must.
     refusing_node: Option<u16>,
+    /// Whether the output of the operator's commands may name the effect too.
+    may_be_printed: bool,
 }
 
 impl Effect {
-    fn new(description: String, words: &[&str]) -> Self {
+    pub fn new(description: String, words: &[&str]) -> Self {
         Self {
             description,
             words: words.iter().map(|&word| word.to_owned()).collect(),
             refusing_node: None,
+            may_be_printed: false,
+        }
+    }
+
+    pub fn or_printed(self) -> Self {
+        Self {
+            may_be_printed: true,
+            ..self
         }
     }
 
@@ -146,7 +164,9 @@ impl Trial<'_> {
     /// Whether the process on a node's machine has that node's id, and belongs to the trial's cluster.
     fn is_own(&self, node: u16, ensemble: &Value) -> bool {
         let cluster_id = ensemble["cluster_id"].to_string();
-        ensemble["node"] == node && cluster_id == self.cluster_id
+        // A restore may create a new cluster.
+        let is_restore = self.scenario.procedure.promise == Promise::Restore;
+        ensemble["node"] == node && (is_restore || cluster_id == self.cluster_id)
     }
 
     fn serves(&self, node: u16, survey: &Survey) -> bool {
@@ -194,31 +214,56 @@ impl Trial<'_> {
         eventually(self.shared, "no quorum", || {
             client.refresh();
             let bytes = (2_000_000 + now_ms() % 1_000_000).to_string();
-            let configs =
-                json!([{"name": "max.message.bytes", "config_operation": 0, "value": bytes}]);
-            let fields = json!({"resources": [{"resource_type": 2, "resource_name": PLAIN, "configs": configs}]});
-            request(&client.any_broker()?, "IncrementalAlterConfigs", 1, &fields).map(drop)
+            let config = AlterableConfig::default()
+                .with_name(text("max.message.bytes"))
+                .with_value(Some(text(&bytes)));
+            let topic = AlterConfigsResource::default()
+                .with_resource_type(2)
+                .with_resource_name(text(PLAIN))
+                .with_configs(vec![config]);
+            let change = IncrementalAlterConfigsRequest::default().with_resources(vec![topic]);
+            let broker = client.any_broker()?;
+            let response = client.send(&broker, 1, &change)?;
+            succeeded(
+                response
+                    .responses
+                    .first()
+                    .context("empty response")?
+                    .error_code,
+            )
         })
     }
 
     /// Every partition must acknowledge a write with `acks=all`. A topic with one replica may lack a leader instead.
     pub(super) fn check_writes(&self) -> Result<()> {
-        let (shared, mut client) = (self.shared, self.cluster.client());
-        let mut random = StdRng::seed_from_u64(self.cluster.plan.seed);
+        let (shared, mut client) = (self.shared, self.cluster.application_client());
+        let is_promoted = shared.is_promoted.load(Ordering::Relaxed);
         eventually(shared, "a partition rejects writes", || {
-            client.refresh();
-            let mut producer = Producer::init(shared, &mut client, None)?;
-            for place in shared.topics.iter().flat_map(Topic::places) {
-                let batch = producer.batch(shared, place, None, &mut random)?;
-                producer
-                    .send(shared, &mut client, &batch)
-                    .with_context(|| format!("{place:?}"))?;
+            for topic in shared
+                .topics
+                .iter()
+                .filter(|topic| is_promoted || topic.name != MIRRORED)
+            {
+                self.write_to(&mut client, topic)?;
             }
             if let Ok(leader) = client.leader(("single", 0)) {
                 let fields = spoken::produce("single", -1, &spoken::values("record", 1));
                 request(&leader, "Produce", 9, &fields)?;
             }
             Ok(())
+        })
+    }
+
+    /// Writes one batch to each partition.
+    pub(super) fn write_to(&self, client: &mut Client, topic: &Topic) -> Result<()> {
+        let (shared, mut random) = (self.shared, StdRng::seed_from_u64(now_ms() as u64));
+        client.refresh();
+        let mut producer = Producer::init(shared, client, None)?;
+        topic.places().try_for_each(|place| {
+            let batch = producer.batch(shared, place, None, &mut random)?;
+            producer
+                .send(shared, client, &batch)
+                .with_context(|| format!("{place:?}"))
         })
     }
 
@@ -274,6 +319,9 @@ impl Trial<'_> {
         let Some(survey) = &survey else {
             return effects;
         };
+        let serving = Vec::from_iter(self.started.keys().copied().filter(|node| serves(*node)));
+        effects.extend(self.unfinished_changes(&serving));
+        effects.extend(self.unfinished_restore(&serving, survey));
         let (voters, lagging) = (survey.voters(), survey.lagging());
         for node in voters.union(&lagging).copied() {
             if !serves(node) {
@@ -306,20 +354,30 @@ impl Trial<'_> {
     }
 
     fn findings(&self) -> Result<Vec<String>> {
-        let bootstrap = self.cluster.bootstrap().join(",");
-        let output = self
-            .cluster
-            .client_command(&bootstrap, "explain --json", wait::SOON)?;
+        let cluster = self.cluster;
+        let (brokers, line) = match cluster.checks_log_in.load(Ordering::Relaxed) {
+            true => (
+                cluster.secured_bootstrap(),
+                "explain --json --command-config {tester}",
+            ),
+            false => (cluster.bootstrap(), "explain --json"),
+        };
+        let line = self.expand(line, on(1, Act::Start))?;
+        let output = cluster.client_command(&brokers.join(","), &line, wait::SOON)?;
         Ok(checks::findings(&output.text)
             .iter()
             .map(Value::to_string)
             .collect())
     }
 
-    /// Waits until each effect is named or has ended.
     pub(super) fn check_naming(&mut self) -> Result<()> {
+        self.check_names(Self::effects)
+    }
+
+    /// Waits until each effect is named or has ended.
+    pub(super) fn check_names(&mut self, effects: impl Fn(&Self) -> Vec<Effect>) -> Result<()> {
         let names = eventually(self.shared, "the slip is not named", || {
-            let (effects, mut names) = (self.effects(), Vec::new());
+            let (effects, mut names) = (effects(self), Vec::new());
             let findings = match effects.is_empty() {
                 true => Vec::new(),
                 false => self.findings()?,
@@ -330,7 +388,9 @@ impl Trial<'_> {
                     .map(|node| self.complaints(node))
                     .transpose()?
                     .unwrap_or_default();
-                let mut messages = complaints.iter().rev().chain(&findings);
+                let printed = lock(&self.printed).clone();
+                let printed = printed.iter().filter(|_| effect.may_be_printed);
+                let mut messages = complaints.iter().rev().chain(&findings).chain(printed);
                 let Some(name) =
                     messages.find(|message| effect.words.iter().any(|word| message.contains(word)))
                 else {

@@ -61,6 +61,9 @@ fn wrong_redirect(shared: &Shared, client: &mut Client, place: Place) -> Result<
 
 impl Workload for Watcher {
     fn operate(&mut self, shared: &Shared, client: &mut Client, random: &mut StdRng) -> Result<()> {
+        if !shared.has(Feature::PreviousRelease) && !shared.has(Feature::Racks) {
+            return Ok(());
+        }
         client.refresh();
         let observer = shared.cluster.observer_broker();
         let is_in_sync = client.metadata().is_ok_and(|metadata| {

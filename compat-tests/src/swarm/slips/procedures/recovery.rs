@@ -1,0 +1,188 @@
+//! The procedures that back up, restore or migrate records. The checks restart the clients after a restore.
+
+use super::Act::{self, *};
+use super::{ClientChange, Condition, IN_SYNC, Procedure, Promise, SOURCE, Step, THREE_NODES, on};
+
+const TIERED: &str = "remote.log.storage.system.enable=true remote.log.storage.url=file://{dir}/bucket remote.log.manager.task.interval.ms=500
+    remote.log.backup.interval.ms=1500 remote.log.owner.heartbeat.interval.ms=1000";
+const TIER_PLAIN: Step = on(
+    1,
+    Run("dohle topics alter plain --config remote.storage.enable=true"),
+);
+const STOP_CLIENTS: Step = on(1, Clients(ClientChange::Stop));
+const BACKED_UP: Step = on(1, Await(Condition::BackedUp));
+const LOSE_ALL_NODES: Step = on(1, LoseAllNodes);
+const STANDALONE: Act = Run("dohle standalone --yes");
+const ELECT: Act = Run("kafka-leader-election.sh --election-type unclean --all-topic-partitions");
+const RESUME_RETENTION: Step = on(1, Run("dohle retention resume --yes"));
+
+const RESTORE: Procedure = Procedure {
+    promise: Promise::Restore,
+    ..THREE_NODES
+};
+
+pub const PROCEDURES: &[Procedure] = &[
+    Procedure {
+        name: "back-up-node",
+        manual: ("backup.md", &["Back up a node"]),
+        steps: &[on(1, Stop), on(1, BackUp), on(1, Start)],
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "restore-node-backup",
+        manual: (
+            "recovery.md",
+            &["All nodes, with a node's backup", "After a restore"],
+        ),
+        also: &[("backup.md", "Rehearse a restore")],
+        setup: &[
+            on(1, IN_SYNC),
+            on(1, Stop),
+            on(1, BackUp),
+            STOP_CLIENTS,
+            LOSE_ALL_NODES,
+        ],
+        steps: &[
+            on(1, Unpack),
+            on(1, STANDALONE),
+            on(1, Start),
+            on(1, ELECT),
+            on(2, Start),
+            on(3, Start),
+            RESUME_RETENTION,
+        ],
+        reset: &[LOSE_ALL_NODES],
+        ..RESTORE
+    },
+    Procedure {
+        name: "restore-bucket",
+        manual: (
+            "recovery.md",
+            &["All nodes, with the bucket", "After a restore"],
+        ),
+        options: TIERED,
+        setup: &[TIER_PLAIN, BACKED_UP, STOP_CLIENTS, LOSE_ALL_NODES],
+        steps: &[
+            on(1, Run("dohle restore --dry-run {choice-of-backup}")),
+            on(1, Run("dohle restore {choice-of-backup}")),
+            on(1, Start),
+            on(2, Start),
+            on(3, Start),
+            RESUME_RETENTION,
+        ],
+        reset: &[LOSE_ALL_NODES],
+        ..RESTORE
+    },
+    Procedure {
+        name: "take-bucket-over",
+        manual: ("recovery.md", &["After a restore", "Take the bucket over"]),
+        options: TIERED,
+        setup: &[
+            TIER_PLAIN,
+            on(1, IN_SYNC),
+            on(1, Stop),
+            on(1, BackUp),
+            on(1, Start),
+            STOP_CLIENTS,
+            BACKED_UP,
+            LOSE_ALL_NODES,
+            on(1, Unpack),
+            on(1, STANDALONE),
+            on(1, Start),
+            on(1, ELECT),
+            on(2, Start),
+            on(3, Start),
+            on(3, IN_SYNC),
+        ],
+        steps: &[on(1, Run("dohle bucket take-over --yes")), RESUME_RETENTION],
+        ..RESTORE
+    },
+    Procedure {
+        name: "adopt-strays",
+        manual: ("recovery.md", &["A topic's metadata"]),
+        nodes: 1,
+        setup: &[
+            STOP_CLIENTS,
+            on(1, Stop),
+            on(1, BackUp),
+            on(1, EraseDisks),
+            on(1, Start),
+            on(1, Stop),
+            on(1, UnpackPartitions),
+            on(1, Start),
+        ],
+        steps: &[
+            on(1, Stop),
+            on(1, Run("dohle log adopt --yes")),
+            on(1, Start),
+            RESUME_RETENTION,
+        ],
+        ..RESTORE
+    },
+    // The topic is emptied by accident, and only an earlier copy of the bucket has its records.
+    Procedure {
+        name: "restore-through-temporary-node",
+        manual: ("recovery.md", &["A topic, through a temporary node"]),
+        options: TIERED,
+        setup: &[
+            TIER_PLAIN,
+            STOP_CLIENTS,
+            BACKED_UP,
+            on(1, CopyBucket),
+            on(1, Run("dohle topics truncate plain --yes")),
+            on(SOURCE, Edit("remote.log.storage.url=file://{dir}/earlier")),
+        ],
+        steps: &[
+            on(
+                SOURCE,
+                Run("dohle restore --topic plain {choice-of-backup}"),
+            ),
+            on(SOURCE, Start),
+            on(SOURCE, Await(Condition::SourceHasRecords)),
+            on(1, Run("dohle topics delete plain")),
+            on(
+                1,
+                Run("dohle link create restored --from {source} --topics plain --without-access"),
+            ),
+            on(1, Run("dohle link promote restored")),
+            on(1, Run("dohle link delete restored")),
+            TIER_PLAIN,
+            on(SOURCE, Stop),
+        ],
+        reset: &[
+            on(1, Run("dohle link promote restored --as-it-is")),
+            on(1, Run("dohle link delete restored")),
+            on(SOURCE, Kill),
+            on(SOURCE, EraseDisks),
+        ],
+        ..RESTORE
+    },
+    // The source is another dohle node. The file of the last broker to start is a copy of the source's.
+    Procedure {
+        name: "migrate-with-link",
+        manual: (
+            "migrating.md",
+            &[
+                "1. Start dohle next to Kafka",
+                "2. Create the link",
+                "3. Move the clients",
+            ],
+        ),
+        promise: Promise::Migration,
+        setup: &[
+            on(3, Stop),
+            on(3, Edit("advertised.listeners=CLIENT://{source}")),
+        ],
+        steps: &[
+            on(3, Edit("advertised.listeners=CLIENT://{client}")),
+            on(3, Start),
+            on(1, Run("dohle link create old --from {source}")),
+            STOP_CLIENTS,
+            on(1, Run("dohle link promote old")),
+            on(1, Clients(ClientChange::Start)),
+            on(1, Run("dohle link delete old")),
+        ],
+        reset: &[on(3, Stop)],
+        ..THREE_NODES
+    },
+];
