@@ -228,7 +228,7 @@ impl Trial<'_> {
         self.check_promises().context("after the migration")?;
         self.check_names(|_| {
             let description = format!("only the source has {left_behind} records");
-            let effect = Effect::new(description, &["after the promotion", "not copied"]);
+            let effect = Effect::new(description, &["are missing on this cluster"]);
             Vec::from_iter((left_behind > 0).then(|| effect.or_printed()))
         })
     }
