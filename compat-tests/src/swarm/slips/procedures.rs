@@ -127,7 +127,7 @@ pub struct Procedure {
     /// The events that lead to the procedure. They have no slips.
     pub setup: &'static [Step],
     pub steps: &'static [Step],
-    /// The steps that clear away a failed attempt, before the operator starts over.
+    /// The steps that prepare a second attempt, after the first has left the clients without service.
     pub reset: &'static [Step],
     /// Whether the only step is a start, to which the slips of `starts` apply.
     pub has_start_slips: bool,

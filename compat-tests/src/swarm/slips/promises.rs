@@ -111,7 +111,8 @@ impl Trial<'_> {
                 Vec::from_iter((!has_writes).then(effect))
             };
             let naming = self.check_names(locked_out);
-            for step in self.scenario.remaining_steps() {
+            let reset = self.scenario.procedure.reset.iter().copied();
+            for step in reset.chain(self.scenario.remaining_steps()) {
                 self.require(step).context("after the lockout")?;
             }
             eventually(self.shared, "no administrator can log in", log_in_as_admin)?;

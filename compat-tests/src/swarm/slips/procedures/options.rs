@@ -27,6 +27,10 @@ const MOVE_BROKERS: Step = on(1, Roll("inter.broker.listener.name=SECURED"));
 const REMOVE_OPEN_LISTENER: Act = Roll(
     "listeners=SECURED://{other-client} advertised.listeners=SECURED://{other-client} super.users=User:tester;User:admin",
 );
+const DECLARE_RESCUE: Step = on(
+    1,
+    Roll("declared.users=rescue=rescue-secret super.users=User:tester;User:admin;User:rescue"),
+);
 
 pub const PROCEDURES: &[Procedure] = &[
     Procedure {
@@ -68,13 +72,9 @@ pub const PROCEDURES: &[Procedure] = &[
             MOVE_BROKERS,
             on(1, REMOVE_OPEN_LISTENER),
         ],
+        reset: &[DECLARE_RESCUE],
         steps: &[
-            on(
-                1,
-                Roll(
-                    "declared.users=rescue=rescue-secret super.users=User:tester;User:admin;User:rescue",
-                ),
-            ),
+            DECLARE_RESCUE,
             on(
                 1,
                 Run("DOHLE_PASSWORD=admin-secret dohle users set admin --command-config {rescue}"),
