@@ -11,6 +11,7 @@ mod node_options;
 #[cfg(test)]
 mod tests;
 mod topics;
+mod uniform;
 mod values;
 mod voters;
 mod warnings;

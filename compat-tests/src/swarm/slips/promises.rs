@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, ensure};
 use dohle_testkit::wait;
 
 use super::procedures::{Act, ClientChange, Promise, SOURCE};
+use super::scenario::Slip;
 use super::trial::{Trial, lines};
 use super::verdict::{Effect, Survey};
 use crate::ensemble::Nodes as _;
@@ -100,23 +101,11 @@ impl Trial<'_> {
             self.messages
                 .push("clients are locked out, so the operator resumes at the slip".to_owned());
             self.check_naming()?;
-            // The operator resumes even if the lockout is not named, so that one run reports both faults.
-            let locked_out = |_: &Self| {
-                let effect = || {
-                    Effect::new(
-                        "the producers are locked out".to_owned(),
-                        &["alice", "has no listener"],
-                    )
-                };
-                Vec::from_iter((!has_writes).then(effect))
-            };
-            let naming = self.check_names(locked_out);
             let reset = self.scenario.procedure.reset.iter().copied();
             for step in reset.chain(self.scenario.remaining_steps()) {
                 self.require(step).context("after the lockout")?;
             }
             eventually(self.shared, "no administrator can log in", log_in_as_admin)?;
-            return self.check_availability().and(naming);
         }
         self.check_availability()
     }
@@ -270,20 +259,8 @@ impl Trial<'_> {
             rolled.map(|line| line.0).filter(differs),
         ));
         if !names.is_empty() {
-            effects.push(Effect::new(
-                format!("the nodes differ in {names:?}"),
-                &names,
-            ));
-        }
-        // After a failed step, the operator knows that the cluster is still open.
-        if self.scenario.procedure.promise == Promise::Logins
-            && !self.has_failed
-            && has("super.users", "ANONYMOUS")
-        {
-            effects.push(Effect::new(
-                "anonymous clients are still super users".to_owned(),
-                &["ANONYMOUS"],
-            ));
+            effects
+                .push(Effect::new(format!("the nodes differ in {names:?}"), &names).or_printed());
         }
         if has("advertised.listeners", &self.cluster.address(SOURCE)) {
             effects.push(Effect::new(
@@ -292,6 +269,15 @@ impl Trial<'_> {
             ));
         }
         effects
+    }
+
+    /// Whether all nodes have lost their disks, and were started without the restore.
+    fn is_new_cluster(&self) -> bool {
+        let Slip::Skip(index) = self.scenario.slip else {
+            return false;
+        };
+        let step = self.scenario.procedure.steps[index];
+        matches!(step.act, Act::Run("dohle restore {choice-of-backup}"))
     }
 
     pub(super) fn unfinished_restore(&self, serving: &[u16], survey: &Survey) -> Vec<Effect> {
@@ -315,7 +301,7 @@ impl Trial<'_> {
                 ));
             }
             // After a failed step, the operator knows that the topic is not restored.
-            Err(_) if !self.has_failed => {
+            Err(_) if !self.has_failed && !self.is_new_cluster() => {
                 let effect = Effect::new(
                     "the topic is missing".to_owned(),
                     &["has an empty disk", "stray", "dohle restore"],

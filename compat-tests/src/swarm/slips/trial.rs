@@ -352,8 +352,8 @@ impl<'a> Trial<'a> {
                 copy_dir(&disks.join("first"), &disks.join("third"))
             }
             Act::MoveDisks => {
-                // A running node loses its disks, as if they were erased.
-                self.erased.extend(cluster.is_running(node).then_some(node));
+                // The manual's command moves nothing while `dohle health` succeeds.
+                ensure!(!self.is_ready(node), "node {node} is running");
                 let disks = self.disks(node);
                 fs::create_dir_all(disks.join("service"))?;
                 let move_dir =

@@ -31,12 +31,13 @@ pub(super) fn faults(
     }
     let rejected = unknown.iter().filter(|name| {
         let (option, value) = (option_of(name), value_of(name));
+        // Clients use this name for a boolean, and the operator has chosen the broker's option.
+        let is_for_clients = *name == "KAFKA_TLS_CLIENT_AUTH" && config.is_set(CLIENT_AUTH);
         !value.is_empty()
             && may_restrict_access(&option, value, config)
             && !repeats_a_variable(&option, value, variables)
             && !is_in_force(&option, value, config)
-            // Clients use this name for a boolean, and the operator has chosen the broker's option.
-            && !(name.as_str() == "KAFKA_TLS_CLIENT_AUTH" && config.is_set(CLIENT_AUTH))
+            && !is_for_clients
     });
     let unescaped = variables.iter().map(|(name, _)| name).filter(|name| {
         value_of(name).eq_ignore_ascii_case("required")

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::authorities::Authorities;
 use super::first_users::FirstUser;
-use super::{credentials, values};
+use super::{credentials, uniform, values};
 use crate::registration::is_broker;
 use dohle_base::cold::CollectMap;
 use dohle_base::config::BrokerConfig;
@@ -36,7 +36,7 @@ pub(crate) struct NodeOptions {
     /// The first log directory, which `kafka-metadata-quorum.sh add-controller` reads.
     #[n(6)]
     pub metadata_dir: String,
-    /// The options of `values.rs` that are set explicitly, and those of `credentials.rs`.
+    /// The options of `values.rs` that are set explicitly, and those of `credentials.rs` and `uniform.rs`.
     #[n(7)]
     pub values: BTreeMap<String, String>,
     #[n(8)]
@@ -81,6 +81,7 @@ impl NodeOptions {
         let dir = config.log_dirs.first().map(|dir| absolute(dir));
         let mut values = values::explicit(config);
         values.extend(credentials::published(config));
+        values.extend(uniform::published(config));
         Self {
             process: process(incarnation),
             is_broker: is_broker(config),

@@ -464,3 +464,19 @@ fn an_unfinished_change_of_peer_credentials_is_reported() {
         &["~a second secret => remove ensemble.secret.alternate"],
     );
 }
+
+#[test]
+fn a_rolling_restart_that_omitted_a_broker_is_reported() {
+    let with = |options: [&str; 3]| {
+        let options = options.map(|own| format!("{} {own}", list("123")));
+        Cluster::new("123", &options.each_ref().map(String::as_str))
+    };
+    let (open, closed) = ("super.users=User:a;User:ANONYMOUS", "super.users=User:a");
+    with([open, "super.users=User:ANONYMOUS;User:a;", open]).assert_reports(&[]);
+    with([open, closed, closed]).assert_reports(&["~super.users differs => all brokers"]);
+    let both = "listeners=PLAINTEXT://:1,SASL_PLAINTEXT://:2";
+    let named = |name: &str| format!("{both} inter.broker.listener.name={name}");
+    with([both, &named("PLAINTEXT"), both]).assert_reports(&[]);
+    with([both, &named("SASL_PLAINTEXT"), both])
+        .assert_reports(&["~inter.broker.listener.name differs => all brokers"]);
+}

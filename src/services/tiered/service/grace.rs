@@ -267,6 +267,7 @@ pub(crate) async fn remove_orphans<R: OpaqueRecord<Key = TopicId> + Send + Sync>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dohle_base::types::NodeId;
     use dohle_controller::command::Command;
     use dohle_controller::records::services::ServiceRecord as _;
     use dohle_controller::testing::{cluster_of, commit, make, run, topic};

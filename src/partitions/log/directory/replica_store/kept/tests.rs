@@ -79,7 +79,7 @@ fn a_deleted_log_is_kept_and_adopted_whether_or_not_it_was_described_before_a_re
         drop((log, logs));
         let (logs, mut found) = start(&storage);
         let log = &mut found[0].log;
-        assert_eq!((log.topic_id(), all_batches(log).len()), (NEW, 31));
+        assert_eq!((log.topic_id(), all_batches(log, 0).len()), (NEW, 31));
         // The description of the first deletion does not keep a later one.
         logs.delete(log, NOW).unwrap();
         drop((found, logs));
