@@ -70,6 +70,11 @@ const RUNS: &[(&str, u64, &str)] = &[
         "compacted,transactions,quorum-acks,tables,restore-topic-copy,restore-deleted-topics,restore-emptied-topic",
     ),
     ("a_wrong_clock", 18, "offset-commits,wrong-clock"),
+    (
+        "undone_deletions",
+        19,
+        "compacted,transactions,tables,undo-deletions,undo-truncation,drain,kill",
+    ),
 ];
 
 /// The slips of the quick suite.

@@ -2,6 +2,7 @@
 //! and the console. The swarm test covers replicas, load and faults.
 
 mod accidents;
+mod kept_files;
 mod under_load;
 
 use std::path::Path;
@@ -41,7 +42,7 @@ pub fn listed() -> Vec<Test> {
         ("an_idempotent_producer_continues", idempotent_producer),
         ("a_trim_inside_a_transaction", trimmed_transaction),
         ("a_paused_consumer_without_a_group", consumer_without_group),
-        ("a_failed_last_backup_is_reported", stale_backup),
+        ("a_deletion_while_the_store_is_down", store_outage),
         ("a_table_is_not_dropped", table),
         ("a_cancelled_restore_changes_nothing", cancellation),
         ("a_transaction_meets_foreign_producers", foreign_producers),
@@ -50,7 +51,9 @@ pub fn listed() -> Vec<Test> {
         ("in_the_console", console),
     ];
     let test = |(name, scenario)| Test::new(format!("topic_restore::{name}"), scenario).ours_only();
-    let more = accidents::SCENARIOS.into_iter();
+    let more = accidents::SCENARIOS
+        .into_iter()
+        .chain(kept_files::SCENARIOS);
     let mut tests: Vec<_> = scenarios.into_iter().chain(more).map(test).collect();
     let early: OnBroker = accidents::early_deletions;
     tests.push(test(("a_deletion_waits_for_the_buckets_claim", early)).needs(S3_NEEDS));
@@ -479,23 +482,21 @@ fn consumer_without_group(_shared: &str) -> Result<()> {
     ensure_values(&broker, "orders", &values("orders"))
 }
 
-fn stale_backup(_shared: &str) -> Result<()> {
+fn store_outage(_shared: &str) -> Result<()> {
     let (mut store, broker) = with_orders(&[])?;
     wait_for_backup(&broker)?;
     store.stop()?;
-    spoken::write(&broker.address, "orders", -1, &spoken::values("unsaved", 1))?;
+    let unsaved = spoken::values("unsaved", 1);
+    spoken::write(&broker.address, "orders", -1, &unsaved)?;
     run(&broker, "log trim orders --before 1 --yes")?;
     run(&broker, "topics delete orders")?;
     store.start()?;
-    let preview = wait::eventually("the store is back", || {
-        run(&broker, "topics restore orders --dry-run --json")
+    let line = "topics restore orders --deleted-since all";
+    wait::eventually("the store is back", || {
+        run(&broker, &format!("{line} --dry-run"))
     })?;
-    ensure!(
-        preview.contains("newest records may be missing")
-            && preview.contains("some of those may be missing"),
-        "{preview}"
-    );
-    Ok(())
+    run(&broker, line)?;
+    ensure_values(&broker, "orders", &[values("orders"), unsaved].concat())
 }
 
 fn table(_shared: &str) -> Result<()> {

@@ -361,6 +361,10 @@ impl Cluster {
             "remote.log.backup.grace.ms=86400000",
         );
         add(
+            has(Feature::KeptFiles) && slot != LINK_SOURCE,
+            "log.deletion.grace.ms=86400000",
+        );
+        add(
             self.has_broker_retention.load(Ordering::Relaxed),
             "log.retention.ms=-1",
         );

@@ -123,6 +123,8 @@ named! {
         Extremes = "extremes",
         /// Enables `squeeze-disk`.
         TightDisk = "tight-disk",
+        /// The replicas keep the files of deleted topics and records for the whole run.
+        KeptFiles = "kept-files",
     }
 }
 
@@ -156,6 +158,8 @@ named! {
         RestoreTopicCopy = "restore-topic-copy",
         RestoreDeletedTopics = "restore-deleted-topics",
         RestoreEmptiedTopic = "restore-emptied-topic",
+        UndoDeletions = "undo-deletions",
+        UndoTruncation = "undo-truncation",
         /// The first fault. All earlier actions are procedures.
         Kill = "kill",
         KillAll = "kill-all",
@@ -278,9 +282,11 @@ impl Feature {
             Self::Librdkafka | Self::OldLibrdkafka | Self::JavaProducer | Self::FranzGo => {
                 &[Self::PreviousRelease]
             }
-            Self::OldClient | Self::KafkaMetrics | Self::OddTimestamps | Self::GracePeriod => {
-                &[Self::PreviousRelease]
-            }
+            Self::OldClient
+            | Self::KafkaMetrics
+            | Self::OddTimestamps
+            | Self::GracePeriod
+            | Self::KeptFiles => &[Self::PreviousRelease],
             // The previous release runs out of memory.
             Self::Extremes => &[Self::PreviousRelease],
             // The previous release keeps its own state in topic configs, and creates `_schemas` as an ordinary topic.
@@ -290,6 +296,7 @@ impl Feature {
                 Self::PreviousRelease,
                 Self::ManyPartitions,
                 Self::GracePeriod,
+                Self::KeptFiles,
             ],
             _ => &[],
         }
@@ -316,6 +323,7 @@ impl Action {
             Self::RestoreTopicCopy | Self::RestoreDeletedTopics | Self::RestoreEmptiedTopic => {
                 &[Feature::GracePeriod]
             }
+            Self::UndoDeletions | Self::UndoTruncation => &[Feature::KeptFiles],
             _ => &[],
         }
     }

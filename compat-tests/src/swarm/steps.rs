@@ -32,7 +32,7 @@ use super::checks;
 use super::client::{Client, TIMEOUT};
 use super::cluster::{Cluster, LINK_SOURCE};
 use super::plan::{Action, Feature, Step};
-use super::topics::{EXPIRING, MIRRORED, Topic, VALIDATED, YOUNG};
+use super::topics::{EXPIRING, KEPT, MIRRORED, TIERED, Topic, VALIDATED, YOUNG};
 use super::traffic;
 use super::workloads::registers::register_schema;
 use super::workloads::{Shared, fill_bulk_topic, innocent, neighbors, resources};
@@ -232,8 +232,9 @@ impl<'a> Operator<'a> {
             Action::Adopt => self.adopt(),
             Action::ChangePolicy => self.change_policy(),
             Action::RestoreTopicCopy => self.restore_topic_copy(),
-            Action::RestoreDeletedTopics => self.restore_deleted_topics(),
-            Action::RestoreEmptiedTopic => self.restore_emptied_topic(),
+            Action::RestoreDeletedTopics | Action::UndoDeletions => self.restore_deleted_topics(),
+            Action::RestoreEmptiedTopic => self.restore_emptied_topic(TIERED),
+            Action::UndoTruncation => self.restore_emptied_topic(KEPT),
             Action::Kill => self.kill(),
             Action::KillAll => self.kill_all(),
             Action::Pause => self.pause(),

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::model::Place;
-use super::plan::{Feature, Plan};
+use super::plan::{Action, Feature, Plan};
 use super::workloads::tables;
 
 pub const PLAIN: &str = "plain";
@@ -17,6 +17,8 @@ pub const YOUNG: &str = "young";
 pub const VALIDATED: &str = "validated";
 pub const MIRRORED: &str = "mirrored";
 pub const BULK: &str = "bulk";
+/// Neither tiered nor compacted, so only its replicas can undo its deletion.
+pub const KEPT: &str = "kept";
 
 pub const BULK_KEYS: u64 = 1024;
 pub const BULK_VALUE_BYTES: usize = 4096;
@@ -46,6 +48,9 @@ pub struct Topic {
 impl Topic {
     pub fn all(plan: &Plan) -> Vec<Topic> {
         let mut topics = vec![Topic::new(PLAIN, 4, &[])];
+        if plan.includes(Action::UndoDeletions) || plan.includes(Action::UndoTruncation) {
+            topics.push(Topic::new(KEPT, 2, &[]));
+        }
         if plan.has(Feature::Compacted) {
             let tombstones = format!("delete.retention.ms={}", TOMBSTONE_RETENTION.as_millis());
             topics.push(Topic::new(

@@ -44,6 +44,7 @@ mod ensemble;
 mod fetches;
 mod health;
 mod history;
+mod kept_files;
 mod leaders;
 mod mounts;
 pub(crate) mod mutation;

@@ -38,7 +38,8 @@ pub(super) fn while_producing(broker: &Broker, command: &str) -> Result<Vec<Stri
 }
 
 pub(super) fn deletion(_shared: &str) -> Result<()> {
-    let (_store, broker) = with_orders(&[])?;
+    // No regular backup runs before the deletion.
+    let (_store, broker) = with_orders(&["remote.log.backup.interval.ms=300000"])?;
     let acknowledged = while_producing(&broker, "topics delete orders")?;
     run(&broker, "topics restore orders")?;
     ensure_values(&broker, "orders", &acknowledged)

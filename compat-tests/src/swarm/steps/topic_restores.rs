@@ -22,7 +22,7 @@ use crate::swarm::client::{EARLIEST, LATEST};
 use crate::swarm::model::{Contents, Violation};
 use crate::swarm::now_ms;
 use crate::swarm::plan::{Action, Feature};
-use crate::swarm::topics::{BULK, COMPACTED, TIERED, Topic};
+use crate::swarm::topics::{BULK, COMPACTED, KEPT, TIERED, Topic};
 use crate::swarm::workloads::registers::request;
 
 const COPY: &str = "copy";
@@ -104,7 +104,8 @@ impl<'a> Operator<'a> {
         if self.shared.has(Feature::InternalTopics) {
             return Ok(false);
         }
-        let (topics, mut originals) = (self.restorable_topics()?, Vec::new());
+        let (mut topics, mut originals) = (self.restorable_topics()?, Vec::new());
+        topics.extend(self.shared.topic(KEPT));
         self.shared.stops_consumers.store(true, Ordering::Relaxed);
         for topic in &topics {
             originals.push(self.original(topic)?);
@@ -121,14 +122,14 @@ impl<'a> Operator<'a> {
         self.resume_with(&originals, mirror)
     }
 
-    /// Empties the tiered topic under load, and replaces it with one that has both the deleted records and the later ones.
-    pub(super) fn restore_emptied_topic(&mut self) -> Result<Applied> {
-        let topic = self.shared.topic(TIERED).context("no such topic")?;
+    /// Empties a topic under load, and replaces it with one that has both the deleted records and the later ones.
+    pub(super) fn restore_emptied_topic(&mut self, name: &str) -> Result<Applied> {
+        let topic = self.shared.topic(name).context("no such topic")?;
         self.shared.stops_consumers.store(true, Ordering::Relaxed);
         let mut originals = [self.original(topic)?];
         let mirror = self.start_mirror(&originals)?;
         let outage = self.begin_outage(topic)?;
-        self.command(&format!("topics truncate {TIERED} --yes"))?;
+        self.command(&format!("topics truncate {name} --yes"))?;
         self.wait(Duration::from_secs(1))?;
         // Only an open transaction prevents the replacement.
         if self.shared.has(Feature::Transactions) {
@@ -140,7 +141,9 @@ impl<'a> Operator<'a> {
 
     fn restorable_topics(&mut self) -> Result<Vec<&'a Topic>> {
         // One round of the backup may be too short for a large topic, or for one that the backup has omitted.
-        if self.shared.has(Feature::Bulk) || self.cluster.plan.includes(Action::ChangePolicy) {
+        let may_lag =
+            self.shared.has(Feature::Bulk) || self.cluster.plan.includes(Action::ChangePolicy);
+        if may_lag && self.shared.has(Feature::Tiered) {
             self.wait_for_backup()?;
         }
         let names = [TIERED, COMPACTED, BULK].into_iter();
@@ -151,6 +154,11 @@ impl<'a> Operator<'a> {
     fn original(&mut self, topic: &'a Topic) -> Result<Original<'a>> {
         let (cluster, bootstrap) = (self.cluster, self.cluster.bootstrap().join(","));
         let id = eventually(self.shared, "a topic is not listed as restorable", || {
+            if topic.name == KEPT || !self.shared.has(Feature::Tiered) {
+                let address = self.client.any_broker()?;
+                let id = spoken::shown(&address, topic.name, |_| true)?.topic_id;
+                return Ok(id.as_str().context("no topic id")?.to_owned());
+            }
             let list = cluster.client_command(&bootstrap, "topics restore --json", wait::SOON)?;
             let rows = list.text.lines().flat_map(serde_json::from_str::<Value>);
             rows.filter(|row| row["topic"] == topic.name && row["deleted"].is_null())

@@ -300,7 +300,8 @@ impl Workload for Idempotent {
         // A restored topic rejects a batch that conflicts with its producer state. A client library would raise its epoch.
         let is_conflict =
             |error: &anyhow::Error| error.to_string() == ErrorCode::UnknownProducerId.name();
-        if shared.has(Feature::GracePeriod) && sent.as_ref().is_err_and(is_conflict) {
+        let restores = shared.has(Feature::GracePeriod) || shared.has(Feature::KeptFiles);
+        if restores && sent.as_ref().is_err_and(is_conflict) {
             self.producer = None;
         }
         sent?;

@@ -1,0 +1,328 @@
+//! Deletions that are undone without a bucket, from the files that the replicas keep for `log.deletion.grace.ms`.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
+use rdkafka::producer::{BaseRecord, Producer as _};
+use rustix::process::Signal;
+use serde_json::Value;
+
+use super::under_load::while_producing;
+use super::{
+    OnBroker, RECORDS, commit, ensure_refused, ensure_values, run, transactional_producer, values,
+};
+use crate::broker::{Broker, run_dohle};
+use crate::ensemble::{Cluster, Nodes as _};
+use crate::spoken;
+
+pub(super) const SCENARIOS: [(&str, OnBroker); 11] = [
+    ("kept_files_survive_a_crash_and_are_not_copied", crash),
+    ("kept_files_have_every_acknowledged_record", under_load),
+    ("kept_files_undo_a_trim", trim),
+    ("kept_files_are_merged_with_a_recreated_topic", recreated),
+    ("kept_files_of_a_compacted_topic", compacted),
+    ("kept_files_end_open_transactions", open_transaction),
+    ("kept_files_leave_after_a_purge_or_the_period", expiry),
+    ("kept_files_give_way_to_live_data", full_disk),
+    ("kept_files_need_the_option", without_option),
+    ("kept_files_of_replicas_that_were_down", stopped_replicas),
+    ("kept_files_of_replicas_that_were_lost", lost_replicas),
+];
+
+const OPTIONS: [&str; 3] = [
+    "log.deletion.grace.ms=3600000",
+    "offsets.topic.num.partitions=1",
+    "auto.create.topics.enable=false",
+];
+const SMALL_SEGMENTS: (&str, &str) = ("internal.segment.bytes", "1024");
+
+/// A broker with the topic `orders`, in which the group `readers` is at offset 2.
+fn with_orders(options: &[&str]) -> Result<Broker> {
+    let broker = Broker::start(&[&OPTIONS, options].concat())?;
+    let address = &broker.address;
+    spoken::create(address, "orders", &[1], &[SMALL_SEGMENTS])?;
+    spoken::write(address, "orders", -1, &values("orders"))?;
+    spoken::coordinator(address, 0, "readers")?;
+    spoken::commit(address, "readers", "orders", 2)?;
+    Ok(broker)
+}
+
+fn committed(broker: &Broker) -> Result<i64> {
+    let request = spoken::offset_fetch("readers", "orders");
+    let response = spoken::settled(&broker.address, "OffsetFetch", 7, &request)?;
+    Ok(spoken::committed_in(&response))
+}
+
+/// The directories of the topic `orders`, including those that await their deletion.
+fn directories(data: &Path) -> Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(data)?.flatten();
+    let of_topic =
+        entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("orders-"));
+    Ok(of_topic.map(|entry| entry.path()).collect())
+}
+
+fn kept_bytes(broker: &Broker) -> Result<f64> {
+    let metrics = broker.http_get("/metrics")?;
+    let samples = metrics
+        .lines()
+        .filter(|line| line.starts_with("dohle_log_dir_kept_bytes"));
+    Ok(samples
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())
+        .sum())
+}
+
+fn crash(_shared: &str) -> Result<()> {
+    let mut broker = with_orders(&[])?;
+    run(&broker, "topics alter orders --config retention.ms=30d")?;
+    broker.wait_for_segment_files()?;
+    let segment = broker.data_dir().join("orders-0/00000000000000000000.log");
+    let inode = fs::metadata(&segment)?.ino();
+    spoken::delete(&broker.address, "orders")?;
+    broker.end_anyhow(Signal::KILL)?;
+    broker.launch()?;
+    ensure!(committed(&broker)? == -1, "a deleted topic has offsets");
+    wait::soon("the kept bytes are counted", || {
+        Ok(kept_bytes(&broker)? > 700.0 * RECORDS as f64)
+    })?;
+    let listed: Value = serde_json::from_str(&run(&broker, "topics restore --json")?)?;
+    ensure!(listed["topic"] == "orders", "{listed}");
+    run(&broker, "topics restore orders")?;
+    ensure!(fs::metadata(&segment)?.ino() == inode, "it was copied");
+    for _ in 0..2 {
+        ensure_values(&broker, "orders", &values("orders"))?;
+        ensure!(committed(&broker)? == 2, "the group's offset is lost");
+        let configs = run(&broker, "configs describe topic/orders")?;
+        ensure!(configs.contains("2592000000"), "{configs}");
+        broker.end_anyhow(Signal::KILL)?;
+        broker.launch()?;
+    }
+    ensure!(directories(&broker.data_dir())?.len() == 1, "files remain");
+    Ok(())
+}
+
+fn under_load(_shared: &str) -> Result<()> {
+    let broker = with_orders(&[])?;
+    let acknowledged = while_producing(&broker, "topics delete orders")?;
+    // A copy leaves the files for another restore.
+    run(&broker, "topics restore orders --as copy")?;
+    run(&broker, "topics restore orders")?;
+    for topic in ["copy", "orders"] {
+        // The request that met the deletion may have been stored.
+        let read = spoken::read(&broker.address, topic)?;
+        ensure!(read.starts_with(&acknowledged), "{topic} has {read:?}");
+    }
+    Ok(())
+}
+
+fn trim(_shared: &str) -> Result<()> {
+    let mut broker = with_orders(&["log.retention.check.interval.ms=50"])?;
+    let acknowledged = while_producing(&broker, "topics truncate orders --yes")?;
+    let first = broker.data_dir().join("orders-0/00000000000000000000.log");
+    wait::soon("the log loses its segments", || Ok(!first.exists()))?;
+    broker.end_anyhow(Signal::KILL)?;
+    broker.launch()?;
+    run(&broker, "topics restore orders --as copy")?;
+    run(&broker, "topics restore orders --replace --yes")?;
+    ensure_values(&broker, "copy", &acknowledged)?;
+    ensure_values(&broker, "orders", &acknowledged)?;
+    ensure!(committed(&broker)? == 2, "the group's offset is lost");
+    Ok(())
+}
+
+fn recreated(_shared: &str) -> Result<()> {
+    let broker = with_orders(&[])?;
+    run(&broker, "topics delete orders")?;
+    spoken::create(&broker.address, "orders", &[1], &[])?;
+    let new = spoken::values("new", 2);
+    spoken::write(&broker.address, "orders", -1, &new)?;
+    ensure!(committed(&broker)? == -1, "the new topic has old offsets");
+    ensure_refused(&broker, "topics restore orders", "topic orders exists")?;
+    run(&broker, "topics restore orders --merge --yes")?;
+    ensure!(committed(&broker)? == 2, "the group's offset is lost");
+    ensure_values(&broker, "orders", &[values("orders"), new].concat())
+}
+
+fn compacted(_shared: &str) -> Result<()> {
+    let broker = Broker::start(&[&OPTIONS[..], &["log.cleaner.backoff.ms=50"]].concat())?;
+    let configs = [
+        SMALL_SEGMENTS,
+        ("cleanup.policy", "compact"),
+        ("min.cleanable.dirty.ratio", "0"),
+    ];
+    spoken::create(&broker.address, "orders", &[1], &configs)?;
+    let producer = transactional_producer(&broker)?;
+    for (key, value) in ["a", "b", "a", "a", "c"].into_iter().zip(values("orders")) {
+        producer.begin_transaction()?;
+        let record = BaseRecord::to("orders").key(key).payload(&value);
+        producer.send(record).map_err(|(error, _)| error)?;
+        producer.commit_transaction(wait::SOON)?;
+    }
+    let kept = [1, 3, 4].map(|at| values("orders")[at].clone());
+    wait::eventually("the log is compacted", || {
+        ensure_values(&broker, "orders", &kept)
+    })?;
+    let original = run(&broker, "consume orders --json")?;
+    run(&broker, "topics delete orders")?;
+    run(&broker, "topics restore orders --as copy")?;
+    run(&broker, "topics restore orders")?;
+    ensure_values(&broker, "copy", &kept)?;
+    let restored = run(&broker, "consume orders --json")?;
+    ensure!(restored == original, "{restored} instead of {original}");
+    Ok(())
+}
+
+fn open_transaction(_shared: &str) -> Result<()> {
+    let broker = with_orders(&[])?;
+    let producer = transactional_producer(&broker)?;
+    commit(&producer, "committed")?;
+    producer.begin_transaction()?;
+    let record = BaseRecord::<(), _>::to("orders").payload("debit");
+    producer.send(record).map_err(|(error, _)| error)?;
+    producer.flush(wait::SOON)?;
+    run(&broker, "topics delete orders")?;
+    ensure_refused(&broker, "topics restore orders", "is still open")?;
+    producer.abort_transaction(wait::SOON)?;
+    wait::eventually("the restore", || run(&broker, "topics restore orders"))?;
+    commit(&producer, "next")?;
+    let expected = [values("orders"), vec!["committed".into(), "next".into()]].concat();
+    wait::eventually("the commit is visible", || {
+        let read = run(&broker, "consume orders --committed --raw")?;
+        ensure!(read.lines().eq(&expected), "orders has {read}");
+        Ok(())
+    })
+}
+
+fn wait_until_gone(broker: &Broker) -> Result<()> {
+    wait::soon("the kept files are deleted", || {
+        Ok(directories(&broker.data_dir())?.is_empty() && kept_bytes(broker)? == 0.0)
+    })
+}
+
+fn expiry(_shared: &str) -> Result<()> {
+    let broker = with_orders(&["file.delete.delay.ms=0"])?;
+    let delete_again = || {
+        spoken::create(&broker.address, "orders", &[1], &[])?;
+        spoken::write(&broker.address, "orders", -1, &values("orders"))?;
+        run(&broker, "topics delete orders")
+    };
+    run(&broker, "topics delete orders")?;
+    run(&broker, "topics purge orders --yes")?;
+    wait_until_gone(&broker)?;
+    ensure_refused(&broker, "topics restore orders", "no topic orders")?;
+
+    delete_again()?;
+    run(&broker, "configs set broker log.deletion.grace.ms=500")?;
+    wait_until_gone(&broker)?;
+    ensure_refused(&broker, "topics restore orders", "no topic orders")
+}
+
+fn full_disk(_shared: &str) -> Result<()> {
+    let mut broker = with_orders(&["file.delete.delay.ms=0"])?;
+    run(&broker, "topics delete orders")?;
+    broker.end(Signal::TERM)?;
+    // The disk is above its minimum, but below twice that.
+    let disk = rustix::fs::statvfs(broker.data_dir())?;
+    let minimum = disk.f_bavail * disk.f_frsize / 4 * 3;
+    broker.set(&format!("log.dirs.min.free.bytes={minimum}"));
+    broker.launch()?;
+    wait_until_gone(&broker)?;
+    let log = fs::read_to_string(broker.log())?;
+    ensure!(log.contains("before the end of its grace period"), "{log}");
+    ensure_refused(&broker, "topics restore orders", "because of a full")
+}
+
+fn without_option(_shared: &str) -> Result<()> {
+    let broker = with_orders(&["log.deletion.grace.ms=0", "file.delete.delay.ms=0"])?;
+    run(&broker, "topics delete orders")?;
+    wait_until_gone(&broker)?;
+    ensure_refused(&broker, "topics restore orders", "log.deletion.grace.ms")
+}
+
+/// Three nodes with the topic `orders`, whose replicas are on `nodes`.
+fn cluster_with_orders(nodes: &[u16]) -> Result<Cluster> {
+    let few_replicas = [
+        "min.insync.replicas=1",
+        "offsets.topic.replication.factor=2",
+    ];
+    let cluster = Cluster::start(3, &[&OPTIONS[..], &few_replicas].concat())?;
+    let address = cluster.address(nodes[0]);
+    spoken::create(&address, "orders", nodes, &[SMALL_SEGMENTS])?;
+    spoken::write(&address, "orders", -1, &values("orders"))?;
+    Ok(cluster)
+}
+
+/// The error of a command that fails is its standard error.
+fn on_cluster(cluster: &Cluster, line: &str) -> Result<()> {
+    let line = format!("{line} --bootstrap-server {}", cluster.bootstrap());
+    let args = Vec::from_iter(line.split(' ').map(str::to_owned));
+    let output = run_dohle(&cluster.node_dir(1), &args)?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{errors}");
+    Ok(())
+}
+
+/// The leader must serve these values, and every replica must store them.
+fn ensure_replicas_have(cluster: &Cluster, expected: &[String]) -> Result<()> {
+    cluster.wait_until_whole()?;
+    let address = cluster.address(1);
+    let shown = spoken::shown(&address, "orders", |own| own.in_sync == own.replicas.len())?;
+    let leader = cluster.address(shown.leader.context("no leader")?);
+    let read = spoken::read(&leader, "orders")?;
+    ensure!(read == expected, "orders has {read:?}");
+    cluster.wait_for_segment_files()?;
+    for node in shown.replicas {
+        let mut stored = String::new();
+        for file in fs::read_dir(cluster.data_dir(node).join("orders-0"))?.flatten() {
+            stored.push_str(&String::from_utf8_lossy(&fs::read(file.path())?));
+        }
+        let lacking = expected.iter().find(|value| !stored.contains(*value));
+        ensure!(lacking.is_none(), "node {node} lacks {lacking:?}");
+    }
+    Ok(())
+}
+
+/// The only complete replica is down during the restore, and an outdated one during the deletion.
+fn stopped_replicas(_shared: &str) -> Result<()> {
+    let cluster = cluster_with_orders(&[1, 2])?;
+    cluster.kill(2)?;
+    spoken::shown(&cluster.address(1), "orders", |own| own.in_sync == 1)?;
+    let late = spoken::values("late", 2);
+    spoken::write(&cluster.address(1), "orders", -1, &late)?;
+    on_cluster(&cluster, "topics delete orders")?;
+    cluster.restart(2)?;
+    cluster.wait_until_whole()?;
+    cluster.kill(1)?;
+    wait::soon("the restore names the replica that is down", || {
+        let preview = on_cluster(&cluster, "topics restore orders --dry-run");
+        let error = preview.err().context("the restore would omit records")?;
+        Ok(error.to_string().contains("start broker 1"))
+    })?;
+    cluster.restart(1)?;
+    wait::eventually("the restore", || {
+        on_cluster(&cluster, "topics restore orders")
+    })?;
+    ensure_replicas_have(&cluster, &[values("orders"), late].concat())
+}
+
+/// The leader loses its files, and the next replica is drained.
+fn lost_replicas(_shared: &str) -> Result<()> {
+    let cluster = cluster_with_orders(&[1, 2])?;
+    on_cluster(&cluster, "topics delete orders")?;
+    on_cluster(&cluster, "topics restore orders --dry-run")?;
+    cluster.kill(1)?;
+    directories(&cluster.data_dir(1))?
+        .iter()
+        .try_for_each(fs::remove_dir_all)?;
+    cluster.restart(1)?;
+    cluster.wait_until_whole()?;
+    let drain = ["drain", "2", "dohle.toml"].map(str::to_owned);
+    let drained = run_dohle(&cluster.node_dir(1), &drain)?;
+    ensure!(drained.status.success(), "{drained:?}");
+    wait::eventually("the restore", || {
+        on_cluster(&cluster, "topics restore orders")
+    })?;
+    ensure_replicas_have(&cluster, &values("orders"))
+}

@@ -1,0 +1,117 @@
+//! Deletes the topic at many moments of a run with faults, on a copy of the metadata, and plans its restore from the replicas' logs.
+//!
+//! Whichever replicas respond, a plan that counts as complete must have every committed record, and so must each replica that would adopt its files.
+
+use uuid::Uuid;
+
+use super::mutation::Mutation as ReplicationMutation;
+use super::node::CrashRemains;
+use super::world::World;
+use crate::runner::{Check, Simulation, count, soak_and_replay};
+use dohle_base::kept_log::KeptKind;
+use dohle_base::types::{NodeId, TimestampMs};
+use dohle_controller::command::Command;
+use dohle_controller::kept_topics::{DeletionPeriod, KeptPartition, KeptTopic};
+use dohle_controller::records::services::ServiceRecord as _;
+use dohle_controller::testing::{commit, run};
+use dohle_tiered_logic::topic_restore::files::{Survey, choose};
+
+const STEPS: u64 = 6_000;
+const STEPS_PER_DELETION: u64 = 25;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Mutation {
+    /// Replicas that were out of sync count as complete.
+    TrustEveryReplica,
+    /// One member of a quorum set counts as complete.
+    TrustOneMember,
+}
+
+/// What the controller would store with a deletion now.
+fn deletion(world: &World) -> Option<KeptPartition> {
+    let (mut image, id) = (
+        world.cluster.versions.last()?.image.clone(),
+        world.cluster.topic(),
+    );
+    let period = DeletionPeriod::new(1, Uuid::nil());
+    let broker = image.brokers().next()?.id;
+    commit(
+        &mut image,
+        &[DeletionPeriod::to_record(&broker, Some(&period))],
+    );
+    image.topic_by_id(id)?;
+    run(&mut image, Command::DeleteTopics(vec![id]));
+    KeptTopic::of(&image, id)?.partitions.pop()
+}
+
+fn check_restores(world: &World, mutation: Option<Mutation>) -> Check {
+    let Some(mut deleted) = deletion(world) else {
+        return Ok(());
+    };
+    match mutation {
+        Some(Mutation::TrustEveryReplica) => deleted.in_sync.clone_from(&deleted.replicas),
+        Some(Mutation::TrustOneMember) => deleted.needed = 1,
+        None => {}
+    }
+    let (nodes, topic) = (&world.cluster.nodes, world.cluster.topic());
+    let logs = Vec::from_iter(nodes.iter().filter_map(|node| {
+        let partition = node.partition_of(topic).ok()?;
+        let log = partition.with_log(|log| log.describe(KeptKind::Deleted, TimestampMs(0)));
+        Some((NodeId(node.id), vec![log]))
+    }));
+    let mut complete = std::collections::BTreeSet::new();
+    for responders in 1..1_usize << logs.len() {
+        let responses = logs.iter().enumerate();
+        let responses = responses.filter(|(at, _)| responders & 1 << at != 0);
+        let survey = Survey::from_iter(responses.map(|(_, response)| response.clone()));
+        match choose(&survey, Some(&deleted)).filter(|choice| choice.is_complete) {
+            Some(choice) => complete.extend(choice.equals),
+            None => count("incomplete plans", 1),
+        }
+    }
+    for node in nodes
+        .iter()
+        .filter(|node| complete.contains(&NodeId(node.id)))
+    {
+        count("complete logs", 1);
+        let files = CrashRemains {
+            topic,
+            owed: i64::MAX,
+            records: node.records(0, i64::MAX),
+        };
+        let judged = world.history.judge_files(node.id, &files);
+        judged.map_err(|error| format!("a restore omits records: {error}"))?;
+    }
+    Ok(())
+}
+
+/// Odd seeds have `quorum.acks`.
+fn run_seed(seed: u64, mutation: Option<Mutation>) -> Check {
+    let mut world = World::new(seed, ReplicationMutation::None);
+    if seed % 2 == 1 {
+        world.cluster.enable_quorum_acks(false);
+    }
+    for step in 1..=STEPS {
+        world.step()?;
+        if step % STEPS_PER_DELETION == 0 {
+            check_restores(&world, mutation)?;
+        }
+    }
+    Ok(())
+}
+
+static SIMULATION: Simulation<Option<Mutation>> = Simulation::new(&run_seed);
+soak_and_replay!(SIMULATION);
+
+#[test]
+fn a_complete_plan_has_every_committed_record() {
+    SIMULATION.cover(1..=8, &[("complete logs", 500), ("incomplete plans", 100)]);
+}
+
+#[test]
+fn mutations_are_detected() {
+    SIMULATION.detect(&[
+        (Some(Mutation::TrustEveryReplica), 2, "omits records"),
+        (Some(Mutation::TrustOneMember), 3, "omits records"),
+    ]);
+}
