@@ -150,6 +150,7 @@ report() {
         fi
     done
     for test in "${!listed[@]}"; do
+        [[ ${listed[$test]} != *'| Intermittent: '* ]] || continue
         echo "STALE ENTRY: $test showed no difference; remove it from $DIFFERENCES"
         status=1
     done

@@ -56,7 +56,7 @@ pub fn listed() -> Vec<Test> {
         .chain(kept_files::SCENARIOS);
     let mut tests: Vec<_> = scenarios.into_iter().chain(more).map(test).collect();
     let early: OnBroker = accidents::early_deletions;
-    tests.push(test(("a_deletion_waits_for_the_buckets_claim", early)).needs(S3_NEEDS));
+    tests.push(test(("a_deletion_before_the_bucket_is_claimed", early)).needs(S3_NEEDS));
     tests
 }
 

@@ -396,7 +396,9 @@ fn shared_objects(_shared: &str) -> Result<()> {
     for topic in ["erased", "kept"] {
         run(&broker, &format!("topics delete {topic}"))?;
     }
-    ensure!(!stores("erased")?.is_empty());
+    wait::soon("the records are backed up", || {
+        Ok(!stores("erased")?.is_empty())
+    })?;
     run(&broker, "topics purge erased --yes")?;
     wait::soon(
         "the records are erased",

@@ -10,7 +10,7 @@ use rdkafka::producer::{BaseRecord, Producer as _};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::under_load::while_producing;
+use super::under_load::{ensure_acknowledged, while_producing};
 use super::{
     OnBroker, RECORDS, commit, ensure_refused, ensure_values, run, transactional_producer, values,
 };
@@ -95,7 +95,7 @@ fn crash(_shared: &str) -> Result<()> {
         ensure_values(&broker, "orders", &values("orders"))?;
         ensure!(committed(&broker)? == 2, "the group's offset is lost");
         let configs = run(&broker, "configs describe topic/orders")?;
-        ensure!(configs.contains("2592000000"), "{configs}");
+        ensure!(configs.contains(" 30d "), "{configs}");
         broker.end_anyhow(Signal::KILL)?;
         broker.launch()?;
     }
@@ -110,9 +110,7 @@ fn under_load(_shared: &str) -> Result<()> {
     run(&broker, "topics restore orders --as copy")?;
     run(&broker, "topics restore orders")?;
     for topic in ["copy", "orders"] {
-        // The request that met the deletion may have been stored.
-        let read = spoken::read(&broker.address, topic)?;
-        ensure!(read.starts_with(&acknowledged), "{topic} has {read:?}");
+        ensure_acknowledged(&broker, topic, &acknowledged)?;
     }
     Ok(())
 }
@@ -202,7 +200,7 @@ fn wait_until_gone(broker: &Broker) -> Result<()> {
 }
 
 fn expiry(_shared: &str) -> Result<()> {
-    let broker = with_orders(&["file.delete.delay.ms=0"])?;
+    let broker = with_orders(&["log.segment.delete.delay.ms=0"])?;
     let delete_again = || {
         spoken::create(&broker.address, "orders", &[1], &[])?;
         spoken::write(&broker.address, "orders", -1, &values("orders"))?;
@@ -211,16 +209,16 @@ fn expiry(_shared: &str) -> Result<()> {
     run(&broker, "topics delete orders")?;
     run(&broker, "topics purge orders --yes")?;
     wait_until_gone(&broker)?;
-    ensure_refused(&broker, "topics restore orders", "no topic orders")?;
+    ensure_refused(&broker, "topics restore orders", "no deleted topic orders")?;
 
     delete_again()?;
     run(&broker, "configs set broker log.deletion.grace.ms=500")?;
     wait_until_gone(&broker)?;
-    ensure_refused(&broker, "topics restore orders", "no topic orders")
+    ensure_refused(&broker, "topics restore orders", "no deleted topic orders")
 }
 
 fn full_disk(_shared: &str) -> Result<()> {
-    let mut broker = with_orders(&["file.delete.delay.ms=0"])?;
+    let mut broker = with_orders(&["log.segment.delete.delay.ms=0"])?;
     run(&broker, "topics delete orders")?;
     broker.end(Signal::TERM)?;
     // The disk is above its minimum, but below twice that.
@@ -235,7 +233,7 @@ fn full_disk(_shared: &str) -> Result<()> {
 }
 
 fn without_option(_shared: &str) -> Result<()> {
-    let broker = with_orders(&["log.deletion.grace.ms=0", "file.delete.delay.ms=0"])?;
+    let broker = with_orders(&["log.deletion.grace.ms=0", "log.segment.delete.delay.ms=0"])?;
     run(&broker, "topics delete orders")?;
     wait_until_gone(&broker)?;
     ensure_refused(&broker, "topics restore orders", "log.deletion.grace.ms")
@@ -255,13 +253,13 @@ fn cluster_with_orders(nodes: &[u16]) -> Result<Cluster> {
 }
 
 /// The error of a command that fails is its standard error.
-fn on_cluster(cluster: &Cluster, line: &str) -> Result<()> {
+fn on_cluster(cluster: &Cluster, line: &str) -> Result<String> {
     let line = format!("{line} --bootstrap-server {}", cluster.bootstrap());
     let args = Vec::from_iter(line.split(' ').map(str::to_owned));
     let output = run_dohle(&cluster.node_dir(1), &args)?;
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{errors}");
-    Ok(())
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// The leader must serve these values, and every replica must store them.
@@ -269,9 +267,8 @@ fn ensure_replicas_have(cluster: &Cluster, expected: &[String]) -> Result<()> {
     cluster.wait_until_whole()?;
     let address = cluster.address(1);
     let shown = spoken::shown(&address, "orders", |own| own.in_sync == own.replicas.len())?;
-    let leader = cluster.address(shown.leader.context("no leader")?);
-    let read = spoken::read(&leader, "orders")?;
-    ensure!(read == expected, "orders has {read:?}");
+    let read = on_cluster(cluster, "consume orders --raw")?;
+    ensure!(read.lines().eq(expected), "orders has {read}");
     cluster.wait_for_segment_files()?;
     for node in shown.replicas {
         let mut stored = String::new();
@@ -324,5 +321,10 @@ fn lost_replicas(_shared: &str) -> Result<()> {
     wait::eventually("the restore", || {
         on_cluster(&cluster, "topics restore orders")
     })?;
-    ensure_replicas_have(&cluster, &values("orders"))
+    wait::eventually("the replica has left the drained broker", || {
+        spoken::shown(&cluster.address(1), "orders", |own| {
+            !own.replicas.contains(&2)
+        })?;
+        ensure_replicas_have(&cluster, &values("orders"))
+    })
 }

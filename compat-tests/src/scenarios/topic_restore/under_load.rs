@@ -42,7 +42,18 @@ pub(super) fn deletion(_shared: &str) -> Result<()> {
     let (_store, broker) = with_orders(&["remote.log.backup.interval.ms=300000"])?;
     let acknowledged = while_producing(&broker, "topics delete orders")?;
     run(&broker, "topics restore orders")?;
-    ensure_values(&broker, "orders", &acknowledged)
+    ensure_acknowledged(&broker, "orders", &acknowledged)
+}
+
+/// The one request that has failed because of the deletion may have been stored, as after any failed request.
+pub(super) fn ensure_acknowledged(broker: &Broker, topic: &str, values: &[String]) -> Result<()> {
+    let read = run(broker, &format!("consume {topic} --raw"))?;
+    let has_all = read.lines().take(values.len()).eq(values);
+    ensure!(
+        has_all && read.lines().count() <= values.len() + 1,
+        "{topic} has {read}"
+    );
+    Ok(())
 }
 
 pub(super) fn truncation(_shared: &str) -> Result<()> {

@@ -24,8 +24,8 @@ use dohle_controller::MetadataImage;
 use dohle_controller::tiers::ownership::ClaimedWarehouse;
 use dohle_node::Node;
 use dohle_service::{Context, records};
-use dohle_tiered_logic::ErrorKind;
 use dohle_tiered_logic::ownership::Access;
+use dohle_tiered_logic::{ErrorKind, TierError};
 
 /// How long a request waits for the first verdict. It suffices for a new claim, for a new store and after a restart, but not after a reboot.
 const PENDING_TIMEOUT: Duration = Duration::from_secs(6);
@@ -219,16 +219,24 @@ impl BucketOwnership {
     }
 }
 
-async fn wait_for_verdict(store: Arc<Store>) -> Result<(), NotPermitted> {
+/// Like `Store::permit`, but waits for a claim that is in progress.
+pub(crate) async fn wait_for_permit(store: &Store) -> Result<(), TierError> {
     let deadline = Instant::now() + PENDING_TIMEOUT;
     while let Err(error) = store.permit().await {
-        match error.kind {
-            ErrorKind::NotCommitted if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-            ErrorKind::NewerObjects => return Err(NotPermitted::ReadOnly(error.message)),
-            _ => return Err(NotPermitted::Unconfirmed(error.message)),
+        if error.kind != ErrorKind::NotCommitted || Instant::now() >= deadline {
+            return Err(error);
         }
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
+}
+
+async fn wait_for_verdict(store: Arc<Store>) -> Result<(), NotPermitted> {
+    let verdict = wait_for_permit(&store).await;
+    verdict.map_err(|error| match error.kind {
+        ErrorKind::NewerObjects => NotPermitted::ReadOnly(error.message),
+        _ => NotPermitted::Unconfirmed(error.message),
+    })
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use super::api::{Preview, STALE_BACKUP, Wanted};
 use super::brokers::{self, STORED_POSITIONS};
 use super::sources::overrides;
 use crate::backup::requests::BackupRequest;
+use crate::ownership::shared::wait_for_permit;
 use dohle_base::config::{self, TopicConfig};
 use dohle_base::internal_topics::{METADATA_TOPIC, SCHEMAS};
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicPartition, random_uuid};
@@ -397,7 +398,8 @@ impl Restorer {
             .await?
         {
             let store = self.store().map_err(|error| error.message)?;
-            store.permit().await.map_err(|error| error.to_string())?;
+            let permit = wait_for_permit(store).await;
+            permit.map_err(|error| error.to_string())?;
             preview
                 .warnings
                 .extend(self.refresh_backup(&image, is_live).await?);
