@@ -605,6 +605,15 @@ fn wait_for_consumers(shared: &Shared, client: &mut Client) -> Result<()> {
 pub fn cost(shared: &Shared, elapsed: Duration) -> Result<()> {
     let cluster = &shared.cluster;
     let excessive = |what: String| Violation::new("excessive cost", what);
+    if shared.has(Feature::KeptFiles) {
+        let end_periods = "configs set broker log.deletion.grace.ms=0";
+        eventually(shared, "the grace period does not end", || {
+            let bootstrap = cluster.bootstrap().join(",");
+            cluster
+                .client_command(&bootstrap, end_periods, wait::SOON)?
+                .required()
+        })?;
+    }
     for node in 1..=cluster.nodes() {
         let (process, log, disks) =
             cluster.with(node, |node| (node.process_id(), node.log(), node.disks()));

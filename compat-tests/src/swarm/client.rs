@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
+use dohle_base::types::TopicId;
 use dohle_protocol::record_batch::{Batches, Records, verify_crc};
 use dohle_security::scram::ScramMechanism;
 use dohle_security::scram_client::ScramUser;
@@ -190,6 +191,18 @@ impl Client {
             }
         }
         self.metadata.as_ref().context("no node responds")
+    }
+
+    /// The id in the format of commands.
+    pub fn topic_id(&mut self, name: &str) -> Result<String> {
+        self.refresh();
+        let (broker, all) = (
+            self.any_broker()?,
+            MetadataRequest::default().with_topics(None),
+        );
+        let mut topics = self.send(&broker, 12, &all)?.topics.into_iter();
+        let found = topics.find(|topic| topic.name.as_ref().is_some_and(|own| own.0 == text(name)));
+        Ok(TopicId(found.context("no such topic")?.topic_id).to_string())
     }
 
     pub fn any_broker(&mut self) -> Result<String> {

@@ -20,6 +20,9 @@ pub enum KeptKind {
     Snapshot,
 }
 
+/// A read's error contains this text if a retry cannot succeed.
+pub const DAMAGED: &str = "is damaged at offset";
+
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct KeptSegment {
     #[n(0)]

@@ -1,7 +1,7 @@
 //! Deletions that are undone without a bucket, from the files that the replicas keep for `log.deletion.grace.ms`.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
@@ -18,7 +18,7 @@ use crate::broker::{Broker, run_dohle};
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::spoken;
 
-pub(super) const SCENARIOS: [(&str, OnBroker); 11] = [
+pub(super) const SCENARIOS: [(&str, OnBroker); 14] = [
     ("kept_files_survive_a_crash_and_are_not_copied", crash),
     ("kept_files_have_every_acknowledged_record", under_load),
     ("kept_files_undo_a_trim", trim),
@@ -27,6 +27,15 @@ pub(super) const SCENARIOS: [(&str, OnBroker); 11] = [
     ("kept_files_end_open_transactions", open_transaction),
     ("kept_files_leave_after_a_purge_or_the_period", expiry),
     ("kept_files_give_way_to_live_data", full_disk),
+    ("kept_files_are_verified_before_a_replacement", damage),
+    (
+        "kept_files_of_earlier_trims_outlast_a_restore",
+        earlier_trim,
+    ),
+    (
+        "kept_files_outlast_an_incomplete_restore",
+        skipped_partition,
+    ),
     ("kept_files_need_the_option", without_option),
     ("kept_files_of_replicas_that_were_down", stopped_replicas),
     ("kept_files_of_replicas_that_were_lost", lost_replicas),
@@ -128,6 +137,32 @@ fn trim(_shared: &str) -> Result<()> {
     ensure_values(&broker, "orders", &acknowledged)?;
     ensure!(committed(&broker)? == 2, "the group's offset is lost");
     Ok(())
+}
+
+fn damage(_shared: &str) -> Result<()> {
+    let broker = with_orders(&[])?;
+    broker.wait_for_segment_files()?;
+    let first = broker.data_dir().join("orders-0/00000000000000000000.log");
+    // The kept segment is a link to this file.
+    let file = fs::OpenOptions::new().write(true).open(first)?;
+    run(&broker, "log trim orders --before 2 --yes")?;
+    file.write_all_at(b"?", 300)?;
+    let replace = "topics restore orders --replace --yes";
+    ensure_refused(&broker, replace, "is damaged at offset 0")?;
+    ensure_values(&broker, "orders", &values("orders")[2..])
+}
+
+fn earlier_trim(_shared: &str) -> Result<()> {
+    let broker = with_orders(&[])?;
+    run(&broker, "log trim orders --before 2 --yes")?;
+    run(&broker, "topics delete orders")?;
+    run(&broker, "topics restore orders")?;
+    ensure_values(&broker, "orders", &values("orders")[2..])?;
+    run(
+        &broker,
+        "topics restore orders --as all --deleted-since all",
+    )?;
+    ensure_values(&broker, "all", &values("orders"))
 }
 
 fn recreated(_shared: &str) -> Result<()> {
@@ -281,8 +316,8 @@ fn ensure_replicas_have(cluster: &Cluster, expected: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// The only complete replica is down during the restore, and an outdated one during the deletion.
-fn stopped_replicas(_shared: &str) -> Result<()> {
+/// Deletes `orders` while node 2 is down and outdated, and then kills node 1 instead. Also returns the topic's values.
+fn with_outdated_replica() -> Result<(Cluster, Vec<String>)> {
     let cluster = cluster_with_orders(&[1, 2])?;
     cluster.kill(2)?;
     spoken::shown(&cluster.address(1), "orders", |own| own.in_sync == 1)?;
@@ -292,6 +327,11 @@ fn stopped_replicas(_shared: &str) -> Result<()> {
     cluster.restart(2)?;
     cluster.wait_until_whole()?;
     cluster.kill(1)?;
+    Ok((cluster, [values("orders"), late].concat()))
+}
+
+fn stopped_replicas(_shared: &str) -> Result<()> {
+    let (cluster, all) = with_outdated_replica()?;
     wait::soon("the restore names the replica that is down", || {
         let preview = on_cluster(&cluster, "topics restore orders --dry-run");
         let error = preview.err().context("the restore would omit records")?;
@@ -301,7 +341,22 @@ fn stopped_replicas(_shared: &str) -> Result<()> {
     wait::eventually("the restore", || {
         on_cluster(&cluster, "topics restore orders")
     })?;
-    ensure_replicas_have(&cluster, &[values("orders"), late].concat())
+    ensure_replicas_have(&cluster, &all)
+}
+
+/// `--skip-missing` accepts an outdated replica while the complete one is down.
+fn skipped_partition(_shared: &str) -> Result<()> {
+    let (cluster, all) = with_outdated_replica()?;
+    wait::eventually("the restore", || {
+        on_cluster(&cluster, "topics restore orders --skip-missing")
+    })?;
+    cluster.restart(1)?;
+    wait::eventually("the complete restore", || {
+        on_cluster(&cluster, "topics restore orders --as all")
+    })?;
+    let read = on_cluster(&cluster, "consume all --raw")?;
+    ensure!(read.lines().eq(&all), "the copy has {read}");
+    Ok(())
 }
 
 /// The leader loses its files, and the next replica is drained.

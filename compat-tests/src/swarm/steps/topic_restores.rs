@@ -155,9 +155,7 @@ impl<'a> Operator<'a> {
         let (cluster, bootstrap) = (self.cluster, self.cluster.bootstrap().join(","));
         let id = eventually(self.shared, "a topic is not listed as restorable", || {
             if topic.name == KEPT || !self.shared.has(Feature::Tiered) {
-                let address = self.client.any_broker()?;
-                let id = spoken::shown(&address, topic.name, |_| true)?.topic_id;
-                return Ok(id.as_str().context("no topic id")?.to_owned());
+                return self.client.topic_id(topic.name);
             }
             let list = cluster.client_command(&bootstrap, "topics restore --json", wait::SOON)?;
             let rows = list.text.lines().flat_map(serde_json::from_str::<Value>);

@@ -110,17 +110,22 @@ pub struct Holders {
     /// Those that have prepared the same log for its adoption. Only they begin in sync.
     #[n(1)]
     pub adopters: Vec<NodeId>,
+    /// Those that have prepared a shorter log. They adopt it too, and catch up as any follower does.
+    #[n(2)]
+    pub followers: Vec<NodeId>,
 }
 
 impl Holders {
-    /// Puts the partition on its adopters and its other previous replicas. New brokers replace those that have left.
+    /// Puts the partition on its adopters and its other previous replicas. New brokers replace those that have left or are down.
     fn place(&self, image: &MetadataImage, placed: &mut PartitionRecord) -> Result<(), ApiError> {
         let takes_replicas =
             |node: &NodeId| image.broker(*node).is_some_and(|it| it.takes_replicas());
         let mut replicas = Vec::new();
-        let adopters = self.adopters.iter().filter(|node| image.is_active(**node));
         let previous = self.replicas.iter().filter(|node| takes_replicas(node));
-        for node in adopters.chain(previous).chain(placed.replicas.iter()) {
+        let others = Vec::from_iter(previous.chain(placed.replicas.iter()));
+        let all = self.adopters.iter().chain(others.iter().copied());
+        let active = all.filter(|node| image.is_active(**node));
+        for node in active.chain(others.iter().copied()) {
             if !replicas.contains(node) && replicas.len() < placed.replicas.len() {
                 replicas.push(*node);
             }
@@ -357,6 +362,7 @@ mod tests {
         };
         let adopt = |adopter| {
             let holders = Holders {
+                followers: Vec::new(),
                 replicas: [3, 9, 2].map(NodeId).into(),
                 adopters: vec![NodeId(adopter)],
             };

@@ -10,6 +10,7 @@ use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
 use super::deleted_topics::{MAX_DELETED_TOPICS, TopicDefinition};
+use crate::deleted_records::DeletedRecords;
 use crate::image::MetadataImage;
 use crate::image::topic_image::{PartitionState, TopicImage};
 use crate::quorum::MEMBERS_TO_CONFIRM;
@@ -74,10 +75,14 @@ pub struct KeptPartition {
     /// The offsets in the remote tier.
     #[n(3)]
     pub tier: Option<Range<Offset>>,
+    /// A trim that some replicas may have missed.
+    #[n(4)]
+    pub trimmed: Option<DeletedRecords>,
 }
 
 impl KeptPartition {
-    fn of(state: &PartitionState, tier: Option<Range<Offset>>) -> Self {
+    fn of(image: &MetadataImage, key: (TopicId, PartitionId), state: &PartitionState) -> Self {
+        let head = image.tier(key).filter(|head| !head.is_retired);
         let others = state.quorum_set().unwrap_or(&state.isr).iter();
         let others = others.chain(state.elr().iter()).copied();
         let leader = Some(state.leader).filter(|leader| *leader != NodeId::NONE);
@@ -89,7 +94,8 @@ impl KeptPartition {
                 .collect(),
             in_sync: leader.into_iter().chain(others).collect(),
             needed: state.quorum_set().map_or(1, |_| MEMBERS_TO_CONFIRM),
-            tier,
+            tier: head.map(|head| head.start..head.end()),
+            trimmed: DeletedRecords::of(image, key),
         }
     }
 }
@@ -149,12 +155,9 @@ pub(crate) fn on_deletion(
         (period_ms > 0 || is_in_backup(topic.id)) && !super::is_internal(&topic.name)
     });
     let record = |topic: &TopicImage| {
-        let partitions = topic.partitions().map(|(index, state)| {
-            let head = image
-                .tier((topic.id, index))
-                .filter(|head| !head.is_retired);
-            KeptPartition::of(state, head.map(|head| head.start..head.end()))
-        });
+        let partitions = topic.partitions();
+        let partitions =
+            partitions.map(|(index, state)| KeptPartition::of(image, (topic.id, index), state));
         let partitions = Vec::from_iter(partitions);
         // Replicas of an earlier release keep nothing. The deletion has waited for their backup instead.
         let keeps_files = |node| image.has_service_record::<DeletionPeriod>(node);

@@ -5,6 +5,8 @@
 //! before a new log is created in its place, and before a clean shutdown is recorded.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -17,9 +19,9 @@ use dohle_base::disk::is_disk_full;
 use dohle_base::error::ErrorCode;
 use dohle_base::parallel;
 use dohle_base::types::{TimestampMs, TopicPartition};
-use dohle_log::{LogManager, MANY_LOGS, SYNC_THREADS};
+use dohle_log::{LogManager, MANY_LOGS, PartitionLog, SYNC_THREADS};
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Removed {
     partition: Arc<Partition>,
     /// See `KeptTopic`.
@@ -94,45 +96,45 @@ impl Partitions {
         self.deleted.finish_all(&self.logs);
     }
 
-    /// Renames a deleted partition now, because a new topic needs its name. The topic will need the next names too.
+    /// Renames a deleted partition now, because a new topic needs its name.
     pub(super) fn release_name(&self, name: &TopicPartition) {
         let mut named = self.deleted.named.lock();
-        if named.contains_key(name) {
-            self.deleted.rename_some(&mut named, name, &self.logs);
+        if let Some(removed) = named.remove(name) {
+            self.deleted.rename(removed, &self.logs);
         }
     }
 }
 
 impl Deleted {
-    /// Renames the partitions from `first` on, as many as can be flushed together.
-    fn rename_some(
-        &self,
-        named: &mut BTreeMap<TopicPartition, Removed>,
-        first: &TopicPartition,
-        logs: &LogManager,
-    ) {
-        let is_kept = named.get(first).is_some_and(|removed| removed.is_kept);
-        let names = named
-            .range(first..)
-            .take(if is_kept { SYNC_THREADS } else { 1 });
-        let names = Vec::from_iter(names.map(|(name, _)| name.clone()));
-        let some = Vec::from_iter(names.iter().filter_map(|name| named.remove(name)));
-        parallel::for_each(some, SYNC_THREADS, |removed| {
-            if removed.rename(logs) {
-                self.renamed.lock().push(removed);
-            }
-        });
+    /// The caller holds the lock of `named`.
+    fn rename(&self, removed: Removed, logs: &LogManager) {
+        if removed.rename(logs) {
+            self.renamed.lock().push(removed);
+        }
     }
 
     fn rename_all(&self, logs: &LogManager) {
         loop {
-            let mut named = self.named.lock();
-            let Some(first) = named.keys().next().cloned() else {
+            let named = self.named.lock();
+            let some = named.iter().take(SYNC_THREADS);
+            let some = Vec::from_iter(some.map(|(name, removed)| (name.clone(), removed.clone())));
+            drop(named);
+            if some.is_empty() {
                 return;
-            };
-            self.rename_some(&mut named, &first, logs);
-            // Unlock fairly. Otherwise, topics that are being created concurrently would each wait a long time for this lock.
-            parking_lot::MutexGuard::unlock_fair(named);
+            }
+            // The thread that applies commits needs the lock, so no flush may hold it. The rename meets any error again.
+            let kept = Vec::from_iter(some.iter().map(|own| &own.1).filter(|own| own.is_kept));
+            parallel::for_each(kept, SYNC_THREADS, |removed| drop(removed.flush(logs)));
+            for (name, flushed) in some {
+                let mut named = self.named.lock();
+                if let Entry::Occupied(entry) = named.entry(name)
+                    && Arc::ptr_eq(&entry.get().partition, &flushed.partition)
+                {
+                    self.rename(entry.remove(), logs);
+                }
+                // Unlock fairly. Otherwise, topics that are being created concurrently would each wait a long time for this lock.
+                parking_lot::MutexGuard::unlock_fair(named);
+            }
         }
     }
 
@@ -155,6 +157,14 @@ impl Deleted {
 }
 
 impl Removed {
+    fn flush(&self, logs: &LogManager) -> io::Result<()> {
+        if self.partition.dir().is_online() {
+            self.partition.keep_trimmed(logs, self.at)?;
+            self.partition.with_log(PartitionLog::flush_for_keeping)?;
+        }
+        Ok(())
+    }
+
     /// Returns whether the log is kept.
     fn rename(&self, logs: &LogManager) -> bool {
         let Self { partition, at, .. } = self;

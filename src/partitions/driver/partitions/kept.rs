@@ -11,7 +11,7 @@ use crate::partition::Partition;
 use dohle_base::parallel;
 use dohle_base::types::{PartitionId, TimestampMs, TopicId, TopicPartition};
 use dohle_controller::kept_topics::{KeptTopic, Trims};
-use dohle_controller::topic_restore::ClosedTopic;
+use dohle_controller::topic_restore::{ClosedTopic, Holders};
 use dohle_controller::{MetadataDelta, MetadataImage};
 use dohle_host::log_limit::LogLimit;
 use dohle_log::{FoundLog, KeptFolder, LogConfig, PartitionLog, ReplicaStore, SYNC_THREADS};
@@ -122,7 +122,10 @@ impl Partitions {
             .then(|| Part::of(image, (id, name.partition)))
             .flatten();
         let files = part.and_then(|part| part.files);
-        let Some(files) = files.filter(|files| files.holders.adopters.contains(&self.me)) else {
+        let has_files = |holders: &Holders| {
+            holders.adopters.contains(&self.me) || holders.followers.contains(&self.me)
+        };
+        let Some(files) = files.filter(|files| has_files(&files.holders)) else {
             return Ok(Adoption::NotPlanned);
         };
         let source = (files.origin.topic_id, name.partition);

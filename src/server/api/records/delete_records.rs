@@ -153,13 +153,21 @@ fn planned_trims(
             let partition = ctx.node.partition_by_name(name, index).ok()?;
             let end = match requested.offset {
                 HIGH_WATERMARK => high_watermark,
-                offset => Offset(offset).min(high_watermark),
+                offset => Offset(offset),
             };
             let offsets = partition.offsets().log_start..end;
-            (!offsets.is_empty()).then_some(((partition.topic_id, index), offsets))
+            // A request that `delete` rejects must not count as the topic's last accident.
+            (!offsets.is_empty() && end <= high_watermark && allows_deletion(&partition))
+                .then_some(((partition.topic_id, index), offsets))
         }));
     }
     trims.into_iter().collect()
+}
+
+/// A compact-only topic must not lose records, because one could be the latest value of its key.
+fn allows_deletion(partition: &Partition) -> bool {
+    let policy = partition.config().cleanup_policy;
+    (policy.delete || !policy.compact) && partition.may_delete_records()
 }
 
 /// A partition and its new log start offset.
@@ -297,9 +305,7 @@ fn delete(
     if is_internal(topic) {
         return Err(ErrorCode::InvalidTopicException);
     }
-    // A compact-only topic must not lose records, because one could be the latest value of its key.
-    let policy = partition.config().cleanup_policy;
-    if (policy.compact && !policy.delete) || !partition.may_delete_records() {
+    if !allows_deletion(&partition) {
         return Err(ErrorCode::PolicyViolation);
     }
     let is_tiered = partition.tier_head().is_some();

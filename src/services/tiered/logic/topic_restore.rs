@@ -268,6 +268,8 @@ impl Restore {
             && self.source.deleted_at.is_some()
             && self.replaces.is_none()
             && self.takes_over_name()
+            // An adoption ends the grace period, also for the records that are skipped.
+            && !self.skips_missing
     }
 
     pub fn planned(&self, index: PartitionId) -> Range<Offset> {

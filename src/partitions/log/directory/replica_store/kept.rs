@@ -96,6 +96,12 @@ fn write_description(storage: &dyn Storage, dir: &Path, log: &KeptLog) -> io::Re
 }
 
 impl PartitionLog {
+    /// The slow part of `ReplicaStore::keep`.
+    pub fn flush_for_keeping(&mut self) -> io::Result<()> {
+        self.ensure_made()?;
+        self.flush_now()
+    }
+
     /// Describes the records from the log start offset on.
     pub fn describe(&mut self, kind: KeptKind, time: TimestampMs) -> KeptLog {
         self.describe_range(self.log_start..self.log_end, kind, time)
@@ -166,8 +172,15 @@ impl ReplicaStore {
     /// The size of the kept logs, and the number of evicted ones.
     pub fn kept_totals(&self) -> (u64, u64) {
         let inventory = self.kept.lock();
-        let sizes = inventory.folders.values().map(|folder| folder.log.bytes());
-        (sizes.sum(), inventory.evictions)
+        // Several logs can link one segment.
+        let mut sizes = BTreeMap::new();
+        for log in inventory.folders.values().map(|folder| &folder.log) {
+            for segment in &log.segments {
+                let size = sizes.entry((log.key(), segment.offsets.start)).or_default();
+                *size = segment.bytes.max(*size);
+            }
+        }
+        (sizes.values().sum(), inventory.evictions)
     }
 
     fn register(&self, path: PathBuf, log: KeptLog) {
@@ -184,8 +197,7 @@ impl ReplicaStore {
 
     /// Frees the name of a deleted replica, and keeps its files. `finish_keeping` must follow. After an error, the log is still in use.
     pub fn keep(&self, log: &mut PartitionLog) -> io::Result<()> {
-        log.ensure_made()?;
-        log.flush_now()?;
+        log.flush_for_keeping()?;
         let to = self
             .path()
             .join(kept_name(log.topic_partition(), log.topic_id()));
@@ -243,6 +255,14 @@ impl ReplicaStore {
         }
         log.flush_now()?;
         let mut kept = log.describe_range(wanted.clone(), KeptKind::Trimmed, now);
+        // Later trims may keep the last segment for longer, so it gets its own directory.
+        if let [_, .., last] = &*kept.segments
+            && (wanted.start.plus(1)..wanted.end).contains(&last.offsets.start)
+            && wanted.end < last.offsets.end
+        {
+            self.keep_trimmed(log, wanted.start..last.offsets.start, now)?;
+            return self.keep_trimmed(log, last.offsets.start..wanted.end, now);
+        }
         // The range ends with a whole batch if it can, and often covers the next trims too.
         let last_end = kept
             .segments

@@ -74,16 +74,51 @@ pub struct Files {
     pub merged: Option<Origin>,
 }
 
-/// The offsets that a restore from files has yet to commit. The key is the id of the new topic.
+/// A part of the offsets that a restore from files has yet to commit. The key is the id of the new topic, and the part's number.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct PendingOffsets(#[n(0)] pub GroupOffsets);
 
 impl ServiceRecord for PendingOffsets {
     const NAME: &'static str = "transient.restore.offsets";
-    type Key = TopicId;
+    type Key = (TopicId, u32);
 }
 
 impl OpaqueRecord for PendingOffsets {}
+
+impl PendingOffsets {
+    /// Well below the size limit of a metadata command.
+    const MAX_BYTES: usize = 256 << 10;
+    /// The encoded size of an offset without its texts, at most.
+    const OFFSET_BYTES: usize = 32;
+
+    /// Returns at least one part.
+    pub fn split(offsets: GroupOffsets) -> Vec<Self> {
+        let (mut parts, mut part, mut bytes) = (Vec::new(), GroupOffsets::default(), 0);
+        for (group, commits) in offsets.0 {
+            for (index, commit) in commits {
+                if bytes >= Self::MAX_BYTES {
+                    parts.push(Self(std::mem::take(&mut part)));
+                    bytes = 0;
+                }
+                bytes += Self::OFFSET_BYTES + group.len() + commit.1.len();
+                part.0
+                    .entry(group.clone())
+                    .or_default()
+                    .insert(index, commit);
+            }
+        }
+        parts.push(Self(part));
+        parts
+    }
+
+    pub fn join(parts: impl IntoIterator<Item = Self>) -> GroupOffsets {
+        let mut all = GroupOffsets::default();
+        for (group, commits) in parts.into_iter().flat_map(|part| part.0.0) {
+            all.0.entry(group).or_default().extend(commits);
+        }
+        all
+    }
+}
 
 /// The best log of a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,6 +127,8 @@ pub struct Choice<'a> {
     pub log: &'a KeptLog,
     /// The brokers with the same records, including `broker`.
     pub equals: Vec<NodeId>,
+    /// The other candidates. In a complete plan, they were in sync.
+    pub behind: Vec<NodeId>,
     /// The highest log start offset, because a replica can miss a trim.
     pub start: Offset,
     pub is_complete: bool,
@@ -126,14 +163,19 @@ pub fn choose<'a>(survey: &'a Survey, deleted: Option<&KeptPartition>) -> Option
         let epoch = Some(epoch).filter(|_| Some(end) > end_of_empty);
         (epoch, end, leader == Some(broker))
     })?;
-    let equals = candidates
-        .iter()
-        .filter(|(_, other)| other.position() == log.position());
+    let brokers = |is_equal: bool| {
+        let all = candidates.iter();
+        let found = all.filter(|(_, other)| (other.position() == log.position()) == is_equal);
+        found.map(|(broker, _)| *broker).collect()
+    };
+    let trimmed = deleted.and_then(|deleted| deleted.trimmed.as_ref());
     let starts = candidates.iter().map(|(_, other)| other.offsets.start);
+    let starts = starts.chain(trimmed.map(|own| own.log_start(&log.epochs, log.offsets.end)));
     Some(Choice {
         broker,
         log,
-        equals: equals.map(|(broker, _)| *broker).collect(),
+        equals: brokers(true),
+        behind: brokers(false),
         start: starts
             .fold(log.offsets.start, Offset::max)
             .min(log.offsets.end),
@@ -345,7 +387,32 @@ mod tests {
             in_sync: [1, 2].map(NodeId).into(),
             needed,
             tier: None,
+            trimmed: None,
         }
+    }
+
+    #[test]
+    fn a_trim_that_all_responding_replicas_have_missed_still_applies() {
+        let trimmed = Some(dohle_controller::deleted_records::DeletedRecords {
+            leader_epoch: LeaderEpoch(2),
+            before: Offset(7),
+        });
+        let survey = Survey::from([(NodeId(2), vec![deleted(0..9, 2)])]);
+        let partition = KeptPartition {
+            trimmed,
+            ..partition(1)
+        };
+        assert_eq!(choose(&survey, Some(&partition)).unwrap().start, Offset(7));
+    }
+
+    #[test]
+    fn pending_offsets_are_split_into_small_records() {
+        let commit = |index| (PartitionId(index), (Offset(1), "m".repeat(4000)));
+        let groups = ["a", "b"].map(|group| (group.to_owned(), (0..100).map(commit).collect()));
+        let all = GroupOffsets(groups.into());
+        let parts = PendingOffsets::split(all.clone());
+        assert_eq!(parts.len(), 4);
+        assert_eq!(PendingOffsets::join(parts), all);
     }
 
     #[test]

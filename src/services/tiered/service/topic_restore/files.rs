@@ -3,19 +3,23 @@
 //! A deleted topic that returns as it was adopts its directories, and copies nothing. In every other case, the new leaders copy the batches from the
 //! brokers that keep them.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::join;
 
 use super::Restorer;
 use super::api::{Preview, Restorable, Wanted};
 use super::backup_plan::describe;
 use super::loader::{Loader, local};
 use super::preview::{Visibility, limited, retention_problem, span};
+use super::sources::trimmed_topics;
 use super::tasks::{Failure, fatal};
 use crate::kept::{periods, requests};
+use dohle_base::kept_log::DAMAGED;
 use dohle_base::types::{NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicId};
 use dohle_controller::MetadataImage;
 use dohle_controller::kept_topics::{
@@ -344,11 +348,44 @@ impl Restorer {
         }
     }
 
-    /// The task `Copy` of a restore from files.
+    /// Whether the replicas take their directories back. That ends the deleted topic's period, so it must have no restorable trims.
+    pub(super) fn adopts(&self, restore: &Restore) -> bool {
+        restore.may_adopt() && !trimmed_topics(&self.node.metadata()).contains(&restore.source.id)
+    }
+
+    /// Reads records that will be copied, so that damage fails the restore before it has changed a topic.
+    async fn verify(
+        &self,
+        origin: &Origin,
+        index: PartitionId,
+        offsets: Range<Offset>,
+    ) -> Result<(), Failure> {
+        let mut next = offsets.start;
+        while next < offsets.end {
+            let (end, batches) = match requests::read(&self.node, origin, index, next).await {
+                Err(error) if error.contains(DAMAGED) => {
+                    return Err(fatal(format!(
+                        "partition {index}: {error}. Nothing was changed"
+                    )));
+                }
+                read => read?,
+            };
+            let (mut rest, mut after) = (&batches[..], None);
+            while let Ok(header) = BatchHeader::parse(rest) {
+                after = Some(header.next_offset());
+                rest = rest.get(header.size_in_bytes()..).unwrap_or_default();
+            }
+            next = after.unwrap_or(end).max(next.plus(1));
+        }
+        Ok(())
+    }
+
+    /// The task `Copy` of a restore from files. An earlier call has verified the records before `verified`.
     pub(super) async fn plan_files(
         &self,
         (id, index): TierKey,
         restore: &Restore,
+        verified: Offset,
     ) -> Result<Part, Failure> {
         let (source, image) = ((restore.source.id, index), self.node.metadata());
         let min_epoch = restore.min_epoch.unwrap_or_default();
@@ -401,14 +438,26 @@ impl Restorer {
                 part.log.records_end
             )
         }));
-        if let (Some(deleted), Some(files)) = (&found.deleted, &mut part.files)
-            && restore.may_adopt()
-            && start >= choice.start
-        {
+        let Some(files) = &mut part.files else {
+            return Ok(part);
+        };
+        if let Some(deleted) = found.deleted.as_ref().filter(|_| self.adopts(restore)) {
+            let prepare = |brokers| requests::prepare_adoption(&self.node, brokers, source, id);
+            let (adopters, followers) =
+                join(prepare(&choice.equals), prepare(&choice.behind)).await;
             files.holders = Holders {
                 replicas: deleted.replicas.clone(),
-                adopters: requests::prepare_adoption(&self.node, &choice.equals, source, id).await,
+                followers: if adopters.is_empty() {
+                    Vec::new()
+                } else {
+                    followers
+                },
+                adopters,
             };
+        }
+        if files.holders.adopters.is_empty() {
+            let offsets = start.max(verified)..part.log.records_end;
+            self.verify(&files.origin, index, offsets).await?;
         }
         Ok(part)
     }
@@ -434,11 +483,16 @@ impl Restorer {
             Origin::of(choice.broker, choice.log),
             self.config_of(restore),
         );
-        // Compaction would remove records without a key.
+        // This finds damage, and the records without a key that compaction would remove.
         let mut next = origin.start;
-        while config.cleanup_policy.compact && next < origin.position.1 {
+        while next < origin.position.1 {
             next = self
-                .read_shifted((&origin, index), &part.log, (next, 0), true)
+                .read_shifted(
+                    (&origin, index),
+                    &part.log,
+                    (next, 0),
+                    config.cleanup_policy.compact,
+                )
                 .await?
                 .0;
         }
@@ -458,7 +512,10 @@ impl Restorer {
     ) -> Result<(Offset, Bytes), TierError> {
         let (end, batches) = requests::read(&self.node, origin, index, offset)
             .await
-            .map_err(local)?;
+            .map_err(|error| match error.contains(DAMAGED) {
+                true => TierError::new(ErrorKind::Damaged, error),
+                false => local(error),
+            })?;
         let log = StagedLog {
             end: offset.plus(shift),
             ..log.clone()

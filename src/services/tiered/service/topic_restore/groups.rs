@@ -8,12 +8,13 @@ use futures_util::{StreamExt as _, stream};
 
 use super::Restorer;
 use crate::grace;
-use crate::kept::requests;
+use crate::kept::{periods, requests};
 use dohle_base::config::topic::resolve;
 use dohle_base::error::ErrorCode;
 use dohle_base::fairness::pool;
-use dohle_base::types::{Offset, PartitionId, TopicPartition};
+use dohle_base::types::{Offset, PartitionId, TopicId, TopicPartition};
 use dohle_client::{Client, ClientError, Committed, ListedGroup, Reads};
+use dohle_controller::command::ApiError;
 use dohle_controller::kept_topics::KeptTopic;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::tiers::cluster_directory;
@@ -22,6 +23,7 @@ use dohle_controller::topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE};
 use dohle_node::Node;
 use dohle_tiered_logic::topic_restore::Restore;
 use dohle_tiered_logic::topic_restore::checks::{Commits, GroupOffsets, Outcome, plan_offsets};
+use dohle_tiered_logic::topic_restore::files::PendingOffsets;
 use dohle_tiered_logic::topic_restore::merge::{Seam, add_offsets};
 use dohle_tiered_logic::topic_restore::notes::{GROUPS, Note};
 
@@ -201,14 +203,38 @@ impl Restorer {
         Ok(offsets)
     }
 
+    /// Replaces the offsets that the restore `id` has yet to commit.
+    pub(super) async fn store_pending(
+        &self,
+        id: TopicId,
+        parts: Vec<PendingOffsets>,
+    ) -> Result<(), ApiError> {
+        let image = self.node.metadata();
+        let stored = image
+            .service_keys::<PendingOffsets>()
+            .filter(|key| key.0 == id);
+        let mut changes = BTreeMap::from_iter(stored.map(|key| (key, None)));
+        changes.extend((0..).map(|at| (id, at)).zip(parts.into_iter().map(Some)));
+        for (key, part) in changes {
+            periods::update(&self.node, &key, |_| part.clone()).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn pending_offsets(&self, id: TopicId) -> GroupOffsets {
+        let image = self.node.metadata();
+        let parts = image.service_records::<PendingOffsets>();
+        PendingOffsets::join(parts.filter(|(key, _)| key.0 == id).map(|(_, part)| part))
+    }
+
     /// Sets the start offsets that share groups had in the deleted topic, and returns the rejections.
     pub(super) async fn restore_share_groups(
         &self,
         restore: &Restore,
         logs: &[Range<Offset>],
     ) -> Result<Vec<Note>, Note> {
-        let shares = match self.kept_offsets(restore).await {
-            Some(Some([_, shares])) => shares,
+        let mut shares = match self.kept_offsets(restore).await {
+            Some(Some([_, shares])) if !shares.0.is_empty() => shares,
             Some(None) if self.node.metadata().topic(SHARE_GROUP_STATE).is_some() => {
                 return Err(format!(
                     "cannot read the share groups' offsets: {COORDINATOR_UNAVAILABLE}"
@@ -219,6 +245,13 @@ impl Restorer {
         };
         let (client, name, mut rejections) =
             (self.client()?, restore.target.name.as_str(), Vec::new());
+        // The start offsets outlast a group that was deleted after the topic.
+        let listed = client
+            .groups()
+            .await
+            .map_err(|error| cause(&error).to_string())?;
+        let listed = BTreeSet::from_iter(listed.into_iter().map(|own| own.group));
+        shares.0.retain(|group, _| listed.contains(group));
         for (group, (_, commits)) in plan_offsets(shares, std::iter::empty(), logs) {
             let added = (0..).map(PartitionId).zip(logs).filter(|_| restore.merges);
             let mut starts = BTreeMap::from_iter(
@@ -265,8 +298,12 @@ impl Restorer {
         let failed =
             |error: ClientError| format!("cannot read the groups' offsets: {}", cause(&error));
         let (client, lacked_coordinator) = (&self.client()?, lacks_coordinator(&self.node));
-        let groups = stream::iter(client.groups().await.map_err(failed)?);
-        let mut lookups = groups
+        let groups = client.groups().await.map_err(failed)?;
+        let listed = BTreeSet::from_iter(groups.iter().map(|own| &own.group));
+        affected
+            .kept_share_groups
+            .retain(|group| listed.contains(group));
+        let mut lookups = stream::iter(groups)
             .map(move |group| use_of(client, group, topic))
             .buffered(CONCURRENT_LOOKUPS);
         let is_same_log = restore.replaces_original(&cluster_directory(&self.node.metadata()));

@@ -469,7 +469,7 @@ impl Restorer {
             .count();
         preview.obstacles.extend(
             space_problem(&self.node, &preview, brokers, visible)
-                .filter(|_| !restore.may_adopt() || preview.undeleted_offsets > Some(0)),
+                .filter(|_| !self.adopts(&restore)),
         );
         if usize::try_from(preview.replicas).is_ok_and(|replicas| replicas > brokers) {
             preview.warnings.push(format!(

@@ -151,7 +151,9 @@ impl Restorer {
     ) -> Result<Part, Failure> {
         replicated(partition, end).await?;
         if restore.reads_files {
-            return self.plan_files(key, restore).await;
+            return self
+                .plan_files(key, restore, previous.log.records_end)
+                .await;
         }
         let request = BackupRequest {
             runs_round: true,

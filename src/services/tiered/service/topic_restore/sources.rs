@@ -382,11 +382,13 @@ impl Restorer {
             .service_record::<DeletedTopic>(&source.id)
             .ok()
             .flatten();
-        let live = image.topic_by_id(source.id);
+        let (live, config) = (image.topic_by_id(source.id), self.node.config());
+        let has_backup =
+            crate::options::TieredOptions::of(&config).remote_log_backup_interval_ms >= 0;
         self.store.is_some()
             && (source.cluster != cluster_directory(&image)
                 || deleted.is_some_and(|deleted| deleted.time != Some(grace::PURGED))
-                || live.is_some_and(|topic| is_restorable(&image, &self.node.config(), topic)))
+                || has_backup && live.is_some_and(|topic| is_restorable(&image, &config, topic)))
     }
 
     /// For how long a deletion of this cluster's topic can be undone.

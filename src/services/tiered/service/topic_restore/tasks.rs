@@ -18,7 +18,7 @@ use crate::restore::staging::{BackupReader, Staging};
 use dohle_base::config::TopicConfig;
 use dohle_base::config::topic::resolve;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{PartitionId, TopicId};
+use dohle_base::types::{Offset, PartitionId, TopicId};
 use dohle_controller::Reply;
 use dohle_controller::command::ApiError;
 use dohle_controller::deleted_topics::DeletedTopic;
@@ -223,7 +223,7 @@ impl Restorer {
         bytes: &Arc<AtomicU64>,
     ) -> Outcome {
         let part = if restore.reads_files {
-            self.plan_files(key, restore).await?
+            self.plan_files(key, restore, Offset::ZERO).await?
         } else {
             let reader = self.reader(key.0, restore).await?;
             let staging = Staging {
@@ -318,7 +318,8 @@ impl Restorer {
                 .map(|(group, (_, commits))| (group, commits));
             let offsets = GroupOffsets(offsets.collect());
             if restore.reads_files {
-                replace(&self.node, &image, &id, Some(&PendingOffsets(offsets))).await?;
+                self.store_pending(id, PendingOffsets::split(offsets))
+                    .await?;
             } else {
                 let key = self.offsets_key(id, restore, attempt);
                 self.store()?.put(&key, sealed::seal(&offsets)).await?;
@@ -359,9 +360,9 @@ impl Restorer {
 
     async fn restore_offsets(&self, id: TopicId, restore: &Restore) -> Outcome {
         let key = self.offsets_key(id, restore, restore.pending_offsets.unwrap_or(0));
-        let offsets: GroupOffsets = match self.node.metadata().service_record(&id) {
-            Ok(Some(PendingOffsets(offsets))) => offsets,
-            _ => sealed::open(&key, &self.store()?.get(&key).await?)?,
+        let offsets: GroupOffsets = match restore.reads_files {
+            true => self.pending_offsets(id),
+            false => sealed::open(&key, &self.store()?.get(&key).await?)?,
         };
         while !brokers::all_know(&self.node, &restore.target.name, id).await? {
             sleep(POLL_INTERVAL * 4).await;
@@ -538,7 +539,7 @@ impl Restorer {
             sleep(CLEANUP_DELAY).await;
         }
         self.delete_staged(id, restore).await?;
-        periods::update::<PendingOffsets>(&self.node, &id, |_| None).await?;
+        self.store_pending(id, Vec::new()).await?;
         Ok(self
             .change(id, restore.phase, |own| Restore {
                 is_clean: true,

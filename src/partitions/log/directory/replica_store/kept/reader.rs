@@ -6,7 +6,7 @@ use super::KeptFolder;
 use crate::integrity::window::{CHUNK_BYTES, Window};
 use crate::segment::log_segment::file_name;
 use dohle_base::disk::storage::OpenMode;
-use dohle_base::kept_log::KeptSegment;
+use dohle_base::kept_log::{DAMAGED, KeptSegment};
 use dohle_base::types::Offset;
 use dohle_protocol::record_batch::{HEADER_BYTES, ensure_crc};
 
@@ -48,7 +48,7 @@ impl KeptFolder {
             },
         };
         let damaged = |at: Cursor| {
-            let message = format!("{} is damaged at offset {}", path.display(), at.next);
+            let message = format!("{} {DAMAGED} {}", path.display(), at.next);
             io::Error::new(io::ErrorKind::InvalidData, message)
         };
         let file = (segment.bytes > 0)
