@@ -118,7 +118,7 @@ fn absent(facts: &BrokerFacts) -> Option<Finding> {
             });
         }
         State::Fenced => {
-            evidence.push("the controller lost contact with the broker and fenced it".to_owned())
+            evidence.push("the broker is fenced: it has stopped, is still starting, or has lost contact with the controller".to_owned())
         }
         State::Gone => {}
     }

@@ -115,10 +115,12 @@ fn full_disks(dirs: &[DirFacts]) -> Vec<(DirFacts, Vec<String>)> {
 fn lost(dir: &DirFacts) -> Finding {
     let (broker, path) = (dir.broker, &dir.path);
     Finding {
-        cause: format!("broker {broker} cannot use {path}: the disk has failed or is not mounted"),
+        cause: format!(
+            "broker {broker} cannot use {path}: the disk has failed, is not mounted, or is inaccessible"
+        ),
         evidence: vec!["the log directory is offline".to_owned()],
         next: format!(
-            "replace or mount the disk and restart broker {broker}; until then, `dohle explain partition` shows which partitions have no leader"
+            "check the broker's log for the error, then replace or mount the disk or correct its permissions, and restart broker {broker}; until then, `dohle explain partition` shows which partitions have no leader"
         ),
     }
 }

@@ -25,6 +25,7 @@ pub mod partition;
 pub mod refusals;
 pub mod retention;
 pub mod retention_hold;
+pub mod running;
 pub mod slow_replicas;
 pub mod stalled_disk;
 pub mod storage;

@@ -18,7 +18,7 @@ pub mod test_log;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod test_txn;
 
-pub use directory::claim::Admitted;
+pub use directory::claim::{Admitted, foreign_content};
 pub use directory::journal::{Journal, JournalError};
 pub use directory::journal_check::JournalFault;
 pub use directory::journal_preparation::Urgency;

@@ -12,9 +12,10 @@ use crate::access_warnings::startup_warnings;
 use crate::listeners::registered_host;
 use dohle_base::config::broker::absolute;
 use dohle_base::config::{BrokerConfig, PAGES, SecurityProtocol, declared_topics};
+use dohle_base::disk::storage::RealStorage;
 use dohle_base::types::NodeId;
 use dohle_host::wall_clock;
-use dohle_log::ZAB_DIR;
+use dohle_log::{Admitted, ZAB_DIR, foreign_content};
 use dohle_metadata_driver::zab_link::{LinkError, LinkOptions};
 use dohle_metadata_driver::zab_settings;
 use dohle_net::tls;
@@ -212,6 +213,19 @@ fn directories(config: &BrokerConfig, faults: &mut Vec<String>) {
             ));
         }
     }
+}
+
+/// Log directories whose content prevents a start. These are not faults, because a file is often checked on a machine where Kafka still uses it.
+pub fn log_dir_warnings(config: &BrokerConfig) -> Vec<String> {
+    let admitted = Admitted {
+        other_files: config.log_dirs_allow_other_files,
+        ..Admitted::default()
+    };
+    let dirs = config.log_dirs.iter();
+    let errors = dirs.filter_map(|dir| foreign_content(&RealStorage, dir, admitted));
+    errors
+        .map(|error| format!("the node would not start on this machine: {error}"))
+        .collect()
 }
 
 /// Compares the voters on disk with the configured ones.
@@ -423,6 +437,26 @@ mod tests {
             config.set_static(option, value, Origin::File).unwrap();
         }
         examine(&config, Vec::new())
+    }
+
+    #[test]
+    fn a_log_directory_with_foreign_content_gets_a_warning() {
+        for (file, content, expected) in [
+            ("bootstrap.checkpoint", "", Some("Apache Kafka data")),
+            ("meta.properties", "broker.id=1", Some("Apache Kafka data")),
+            ("notes", "", Some("is not empty")),
+            ("meta.properties", "node.id=7", None),
+            (".lock", "", None),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::write(dir.path().join(file), content).unwrap();
+            let mut config = BrokerConfig::default();
+            let path = dir.path().to_str().unwrap();
+            config.set_static("log.dirs", path, Origin::File).unwrap();
+            let text = log_dir_warnings(&config).concat();
+            let is_match = expected.map_or(text.is_empty(), |part| text.contains(part));
+            assert!(is_match, "{file}: {text}");
+        }
     }
 
     #[test]

@@ -67,6 +67,7 @@ impl OptionDrift {
 impl Service for OptionDrift {
     fn hooks(&self, _config: &BrokerConfig, hooks: &mut Hooks) {
         hooks.on_query(self.clone());
+        hooks.on_query(crate::running_nodes::RunningNodes);
     }
 
     fn start(&self, context: &Context) -> io::Result<Stop> {

@@ -241,6 +241,10 @@ impl peer_requests::Sender for RequestContext {
         Self::may(self, operation, kind, name)
     }
 
+    fn listener(&self) -> Option<&str> {
+        Some(&*self.listener)
+    }
+
     fn record_change(&self, action: &str, topic: &str, fields: &[(&'static str, String)]) {
         crate::audit::query_change(self, action, ("TOPIC", topic), fields);
     }

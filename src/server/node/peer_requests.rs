@@ -85,6 +85,11 @@ pub trait Sender: Sync {
     /// Like `authorize`, but records nothing.
     fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool;
 
+    /// The name of the listener at which the query arrived, if known.
+    fn listener(&self) -> Option<&str> {
+        None
+    }
+
     /// Records in the audit log that the query has changed a topic. The request's `fields` must contain no secret.
     fn record_change(&self, _action: &str, _topic: &str, _fields: &[(&'static str, String)]) {}
 

@@ -330,6 +330,7 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
     for warning in broker::retention_warnings(&config)
         .into_iter()
         .chain(broker::login_warning(&config))
+        .chain(broker::log_dir_warnings(&config))
     {
         terminal::print_warning(&warning);
     }

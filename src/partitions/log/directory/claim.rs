@@ -147,6 +147,22 @@ pub(crate) fn validate(dirs: &[InspectedDir], claimant: StartingNode<'_>) -> Res
     }
 }
 
+/// The error with which startup would reject a directory that has Kafka's data or unrelated files. Writes nothing.
+pub fn foreign_content(storage: &dyn Storage, dir: &Path, admitted: Admitted) -> Option<OpenError> {
+    // Startup restores a missing `meta.properties` from its copy.
+    let has_copy = storage.exists(&dir.join(super::meta_copy::COPY));
+    let seen = inspect(storage, dir).ok()?;
+    if !seen.is_foreign() || (has_copy && seen.meta.is_none()) {
+        return None;
+    }
+    let claimant = StartingNode {
+        node: NodeId::NONE,
+        cluster: None,
+        admitted,
+    };
+    validate(&[seen], claimant).err()
+}
+
 /// The metadata is stored in the first directory. Starting without it would bootstrap a new cluster next to the existing logs.
 fn validate_metadata(dirs: &[InspectedDir], admitted: Admitted) -> Result<(), OpenError> {
     let Some((first, others)) = dirs.split_first().filter(|(first, _)| !first.has_metadata) else {

@@ -12,7 +12,7 @@ use dohle_base::disk::log_dir_storage::{confirming_damage, is_shortage};
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at, write_atomically};
 use dohle_base::types::NodeId;
 
-const COPY: &str = "meta.properties.copy";
+pub(super) const COPY: &str = "meta.properties.copy";
 /// The name under which the most recent damaged original is kept.
 const DAMAGED: &str = "meta.properties.damaged";
 const CHECKSUM_PREFIX: &str = "#crc32c=";

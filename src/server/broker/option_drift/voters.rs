@@ -7,6 +7,7 @@ use super::node_options::address;
 use dohle_base::types::{NodeId, TopicId};
 use dohle_controller::records::SecurityProtocol;
 use dohle_explain::options::{Difference, Subject};
+use dohle_explain::running::{Obstacle, RunningNode};
 use dohle_zab::Voter;
 
 type Ids = BTreeSet<NodeId>;
@@ -255,12 +256,14 @@ fn idle_controllers(inputs: &Inputs<'_>) -> Option<Difference> {
 /// An unregistered broker that still runs, or still has a vote. `unlisted_voters` reports such a voter once no node lists it.
 fn unfinished_removal(inputs: &Inputs<'_>, id: NodeId) -> Option<Difference> {
     if inputs.running.contains(&id) {
+        let obstacle = Obstacle::Unregistered;
+        let finding = RunningNode { id: id.0, obstacle }.finding();
         return Some(Difference {
             subject: Subject::Voters,
             may_be_temporary: true,
-            cause: format!("node {id} is running, but its broker was unregistered"),
-            evidence: vec!["an unregistered broker serves no partitions, and registers again only when it starts".to_owned()],
-            next: format!("stop node {id} if you meant to remove it, and otherwise restart it"),
+            cause: finding.cause,
+            evidence: finding.evidence,
+            next: finding.next,
         });
     }
     (inputs.voters.contains(id) && is_listed(inputs, id)).then(|| Difference {

@@ -197,6 +197,7 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
         false => is_visible(&Subject::Voters),
     };
     let findings = facts::with_suspects(&client, &brokers, &is_selected, findings).await;
+    let findings = facts::with_running_nodes(&client, &brokers, findings).await;
     let findings = facts::with_stalled_disks(&client, &brokers, findings).await;
     let mut findings = facts::with_memory(
         &client,
@@ -245,6 +246,7 @@ async fn explain(
             let findings = broker::offer_drains(&drainable(state, &found).await?, findings);
             let findings = facts::with_low_space(&client, &found, &[], findings).await;
             let findings = facts::with_clocks(&client, &found, findings).await;
+            let findings = facts::with_running_nodes(&client, &found, findings).await;
             let mut findings = facts::with_stalled_disks(&client, &found, findings).await;
             findings.extend(facts::slow_replicas(&client, id.parse().ok()).await);
             let mut findings = facts::with_memory(
@@ -371,7 +373,10 @@ async fn of_partitions(
         return Err(PageError::NotFound(format!("topic or partition {target}")));
     }
     let findings = found.iter().flat_map(partition::explain).collect();
-    let findings = facts::with_admin_only(&client, findings).await;
+    let mut findings = facts::with_admin_only(&client, findings).await;
+    if viewer.may_describe_cluster() {
+        findings = facts::with_running_nodes(&client, &[], findings).await;
+    }
     let damaged = facts::damage_in_partitions(&client, &found).await;
     let mut findings = with_damage(viewer, damaged, findings);
     let mut slow = Vec::new();

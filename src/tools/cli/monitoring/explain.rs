@@ -131,6 +131,7 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
             let findings = facts::with_clocks(client, &found, findings).await;
             let findings =
                 facts::with_suspects(client, &found, &|slip| slip.node == id, findings).await;
+            let findings = facts::with_running_nodes(client, &found, findings).await;
             let mut findings = facts::with_stalled_disks(client, &found, findings).await;
             findings.extend(facts::slow_replicas(client, Some(id)).await);
             let mut findings = facts::with_memory(client, &found, &|_, _| true, findings).await;
@@ -241,6 +242,7 @@ pub(crate) async fn whole_cluster(client: &Client) -> Result<Answer, Failure> {
     let findings = facts::with_retention_hold(client, findings).await;
     let findings = facts::with_clocks(client, &brokers, findings).await;
     let findings = facts::with_suspects(client, &brokers, &|_| true, findings).await;
+    let findings = facts::with_running_nodes(client, &brokers, findings).await;
     let findings = facts::with_stalled_disks(client, &brokers, findings).await;
     let mut findings = facts::with_memory(client, &brokers, &|_, _| true, findings).await;
     findings.extend(
@@ -261,6 +263,7 @@ fn partitions(name: &str, context: &ExplainContext<'_>) -> Result<(), String> {
         findings.extend(facts::missing_replicas(client, Some(name)).await);
         findings.extend(facts::slow_replicas_in(client, &facts).await);
         let findings = facts::with_admin_only(client, findings).await;
+        let findings = facts::with_running_nodes(client, &[], findings).await;
         let mut findings =
             damage::explain(facts::damage_in_partitions(client, &facts).await, findings);
         findings.extend(

@@ -28,6 +28,10 @@ impl Sender for OnBehalf<'_> {
         self.node.may(operation, kind, name) && self.user.may(operation, kind, name)
     }
 
+    fn listener(&self) -> Option<&str> {
+        Some(&*self.node.listener)
+    }
+
     fn record_change(&self, action: &str, topic: &str, fields: &[(&'static str, String)]) {
         self.node.record_change(action, topic, fields);
     }

@@ -1,0 +1,94 @@
+//! Finds out whether the brokers that seem to be down are running, and why a connection to one fails.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::time::timeout;
+
+use super::query_report;
+use crate::connection::ConnectionError;
+use crate::{Client, ClientError, To};
+use dohle_base::cold::join_all;
+use dohle_explain::Finding;
+use dohle_explain::broker::{BrokerFacts, State};
+use dohle_explain::running::{self, Obstacle, RunningNode, TAG};
+use dohle_protocol::messages::DescribeClusterRequest;
+
+/// Short, because a hanging broker has already delayed the report, and a timeout adds no information.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Corrects the findings that take a running node to be down. Connects again to those of `brokers` that did not respond, to get the error.
+pub fn with_running_nodes<'a>(
+    client: &'a Client,
+    brokers: &'a [BrokerFacts],
+    mut findings: Vec<Finding>,
+) -> BoxFuture<'a, Vec<Finding>> {
+    Box::pin(async move {
+        if findings.is_empty() {
+            return findings;
+        }
+        let reported = query_report::<Vec<RunningNode>>(client, To::Any, TAG);
+        let reported = timeout(RETRY_TIMEOUT, reported).await;
+        let mut nodes = reported.ok().flatten().unwrap_or_default();
+        let mut retries = Vec::new();
+        for facts in brokers {
+            if facts.state == State::Silent {
+                retries.push(connection_error(client, facts.id));
+            }
+        }
+        for (id, error) in join_all(retries).await.into_iter().flatten() {
+            let text = match &error {
+                ClientError::Down { address, .. } => format!("{address}: connection refused"),
+                other => other.to_string(),
+            };
+            if is_from_handshake(&error) {
+                let obstacle = Obstacle::Handshake(text);
+                nodes.push(RunningNode { id, obstacle });
+            } else {
+                running::add_connection_error(id, &text, &mut findings);
+            }
+        }
+        running::correct(&nodes, &mut findings);
+        findings
+    })
+}
+
+async fn connection_error(client: &Client, id: i32) -> Option<(i32, ClientError)> {
+    let request = DescribeClusterRequest::default();
+    let response = timeout(RETRY_TIMEOUT, client.call(To::Broker(id), &request)).await;
+    Some((id, response.ok()?.err()?))
+}
+
+/// Whether the error proves that a process responds at the address.
+fn is_from_handshake(error: &ClientError) -> bool {
+    match error {
+        ClientError::Login { .. } => true,
+        ClientError::Connection { error, .. } => match error {
+            // TLS errors have this kind.
+            ConnectionError::Io(io) => io.kind() == ErrorKind::InvalidData,
+            other => matches!(other, ConnectionError::Speaks(_)),
+        },
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_response_counts_as_a_failed_handshake() {
+        for (kind, expected) in [
+            (ErrorKind::InvalidData, true),
+            (ErrorKind::ConnectionReset, false),
+            (ErrorKind::TimedOut, false),
+        ] {
+            let error = ClientError::Connection {
+                address: "a:1".to_owned(),
+                error: std::io::Error::from(kind).into(),
+            };
+            assert_eq!(is_from_handshake(&error), expected, "{kind}");
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Corrects the findings about brokers that seem to be down, but are running. Kafka's metadata omits such brokers, and a connection to one can
+//! fail for reasons that a restart does not cure. A broker lists the omitted nodes in a tagged field of DescribeCluster, as JSON.
+
+use serde::{Deserialize, Serialize};
+
+use super::Finding;
+use crate::broker::restart_advice;
+use crate::partition::outage_evidence;
+
+/// The tagged field: empty in a request, a list of `RunningNode` in the response.
+pub const TAG: i32 = 9571;
+
+/// A node that is running, but does not serve the client that asks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunningNode {
+    pub id: i32,
+    pub obstacle: Obstacle,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Obstacle {
+    /// The name of the client's listener.
+    MissingListener(String),
+    NoBrokerRole,
+    Unregistered,
+    /// The error of a connection that the broker accepted, such as a failed TLS handshake or login.
+    Handshake(String),
+}
+
+impl RunningNode {
+    pub fn finding(&self) -> Finding {
+        let id = self.id;
+        let (cause, evidence, next) = match &self.obstacle {
+            Obstacle::MissingListener(listener) => (
+                format!("broker {id} is running, but has no listener {listener}"),
+                "clients of this listener cannot reach the broker, or the partitions that it leads",
+                format!(
+                    "add the listener to broker {id}, or connect to a listener that all brokers have"
+                ),
+            ),
+            Obstacle::NoBrokerRole => (
+                format!("node {id} is running without the broker role"),
+                "with process.roles=controller, a node serves no partitions",
+                format!(
+                    "add broker to process.roles and restart node {id}. To make it a dedicated controller, first run `dohle drain {id}` while it has both roles, and unregister its broker afterward"
+                ),
+            ),
+            Obstacle::Unregistered => (
+                format!("node {id} is running, but its broker was unregistered"),
+                "an unregistered broker serves no partitions, and registers again only when it starts",
+                format!("stop node {id} if you meant to remove it, and otherwise restart it"),
+            ),
+            Obstacle::Handshake(error) => (
+                format!("cannot establish a connection to broker {id}: {error}"),
+                "the broker is active in the cluster, and its address accepts TCP connections",
+                format!(
+                    "compare the listener's certificate, security options and advertised address on broker {id} with the client's options"
+                ),
+            ),
+        };
+        Finding {
+            cause,
+            evidence: vec![evidence.to_owned()],
+            next,
+        }
+    }
+}
+
+fn advises_restart(finding: &Finding, id: i32) -> bool {
+    finding.next.starts_with(&restart_advice(id))
+}
+
+/// Replaces the claims that these nodes are down. Adds no finding, because a node may lack a listener or the broker role on purpose.
+pub fn correct(running: &[RunningNode], findings: &mut Vec<Finding>) {
+    for node in running {
+        let (actual, down) = (node.finding(), outage_evidence(node.id, false));
+        if findings.iter().any(|known| advises_restart(known, node.id)) {
+            findings.retain(|known| known.cause != actual.cause);
+        }
+        for finding in findings.iter_mut() {
+            if advises_restart(finding, node.id) {
+                finding.clone_from(&actual);
+            } else if let Some(line) = finding.evidence.iter_mut().find(|line| **line == down) {
+                line.clone_from(&actual.cause);
+                finding.next.clone_from(&actual.next);
+                if let Some((name, _)) = finding.cause.split_once(" has no leader: only ") {
+                    finding.cause = format!("{name} has no reachable leader: {}", actual.cause);
+                }
+            }
+        }
+    }
+}
+
+/// Adds the error of a connection that did not reach an active broker. The fault may be in the address or the network, not in the broker.
+pub fn add_connection_error(id: i32, error: &str, findings: &mut [Finding]) {
+    for finding in findings
+        .iter_mut()
+        .filter(|known| advises_restart(known, id))
+    {
+        finding.evidence.push(error.to_owned());
+        finding.next +=
+            ". If the broker is running, check that this machine can reach its advertised address";
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::broker::{BrokerFacts, State};
+    use crate::partition::PartitionFacts;
+    use dohle_base::types::TopicPartition;
+
+    /// Brokers 1 and 12 are absent, and only broker 1 has all records of the partition.
+    fn outage(state: State) -> Vec<Finding> {
+        let brokers = [1, 12].map(|id| BrokerFacts {
+            id,
+            state,
+            ..BrokerFacts::default()
+        });
+        let partition = PartitionFacts {
+            partition: TopicPartition::new("t", 0),
+            leader: None,
+            replicas: vec![1, 2],
+            in_sync: vec![1],
+            eligible: Vec::new(),
+            offline: vec![1],
+            alive: vec![2],
+            min_in_sync: 1,
+            refusal: None,
+        };
+        crate::cluster::explain(&brokers, &[partition], Vec::new())
+    }
+
+    #[test]
+    fn a_running_node_is_not_reported_as_down() {
+        for (obstacle, word) in [
+            (Obstacle::MissingListener("NEW".into()), "no listener NEW"),
+            (Obstacle::NoBrokerRole, "broker role"),
+            (Obstacle::Unregistered, "unregistered"),
+            (Obstacle::Handshake("certificate expired".into()), "expired"),
+        ] {
+            let node = RunningNode { id: 1, obstacle };
+            let mut findings = outage(State::Gone);
+            findings.push(node.finding());
+            correct(&[node], &mut findings);
+            assert_eq!(findings.len(), 3, "{findings:?}");
+            assert!(findings[0].cause.contains(word), "{findings:?}");
+            assert!(findings[1].cause.starts_with("broker 12 is down"));
+            let partition = findings[2].to_string();
+            assert!(partition.contains(word), "{partition}");
+            assert!(!partition.contains("is down") && !partition.contains("unclean"));
+        }
+    }
+
+    #[test]
+    fn a_dedicated_controller_causes_no_finding() {
+        let controller = RunningNode {
+            id: 9,
+            obstacle: Obstacle::NoBrokerRole,
+        };
+        let mut findings = outage(State::Gone);
+        correct(&[controller], &mut findings);
+        assert_eq!(findings, outage(State::Gone));
+    }
+
+    #[test]
+    fn a_connection_error_is_evidence_about_its_broker_only() {
+        let mut findings = outage(State::Silent);
+        add_connection_error(1, "no such host", &mut findings);
+        let has_error = |at: usize| findings[at].to_string().contains("no such host");
+        assert!(has_error(0) && !has_error(1));
+    }
+}
