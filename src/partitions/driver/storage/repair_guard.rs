@@ -42,7 +42,7 @@ impl Replicas {
     }
 
     /// Returns `None` if the broker is unreachable or runs an earlier release.
-    async fn damage_on(&self, broker: NodeId) -> Option<Vec<DamagedReplica>> {
+    pub async fn damage_on(&self, broker: NodeId) -> Option<Vec<DamagedReplica>> {
         if broker == self.cluster.id {
             return Some(damaged_replicas(self));
         }

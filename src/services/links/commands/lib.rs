@@ -299,7 +299,20 @@ fn rows(shown: &[LinkStatus], output: OutputArgs) -> Rows {
     } else {
         "reverse_lag"
     };
-    let mut rows = Rows::new(&["link", "topic", "state", "partitions", "lag", reverse_lag]);
+    let mut rows = Rows::new(&[
+        "link",
+        "topic",
+        "state",
+        "partitions",
+        "lag",
+        reverse_lag,
+        "troubles",
+        "link_errors",
+    ]);
+    if !output.json {
+        // The messages follow the table.
+        rows.truncate_columns(6);
+    }
     for link in shown {
         for topic in &link.topics {
             let state = topic.stopped.as_ref().map_or(&*topic.state, |_| "stopped");
@@ -315,6 +328,8 @@ fn rows(shown: &[LinkStatus], output: OutputArgs) -> Rows {
                 json!(topic.partitions),
                 json!(topic.lag),
                 json!(topic.to_return),
+                json!(topic.troubles),
+                json!(link.errors),
             ]);
         }
     }

@@ -139,6 +139,24 @@ fn the_table_uses_the_manuals_terms_and_json_preserves_the_released_ones() {
 }
 
 #[test]
+fn json_has_the_messages_that_follow_the_table() {
+    let damaged = TopicStatus {
+        troubles: vec!["damaged".to_owned()],
+        ..topic("a", "mirrored", Some(0))
+    };
+    let links = [LinkStatus {
+        topics: vec![damaged],
+        errors: vec!["cannot mirror a".to_owned()],
+        ..LinkStatus::default()
+    }];
+    let json = rows(&links, OutputArgs { json: true }).json();
+    let table = rows(&links, OutputArgs { json: false }).table();
+    for message in ["damaged", "cannot mirror a"] {
+        assert!(json.contains(message) && !table.contains(message));
+    }
+}
+
+#[test]
 fn canceling_and_stopping_report_whether_anything_was_running() {
     let link = |returns| LinkStatus {
         name: "old".to_owned(),

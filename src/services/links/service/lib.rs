@@ -13,9 +13,11 @@ mod client;
 mod commits;
 mod compaction;
 mod copying;
+mod damage;
 pub mod defaults;
 mod early_groups;
 mod epochs;
+mod failure_findings;
 mod findings;
 mod groups;
 mod http;
@@ -153,6 +155,7 @@ impl Service for ClusterLinks {
         hooks.on_query(replicas::WantedReplicas);
         hooks.on_query(restored_source::LineageQueries);
         hooks.on_query(findings::StoppedMirrors);
+        hooks.on_query(failure_findings::LinkFailures);
     }
 
     fn routes(&self, _: &HttpState) -> Routes {

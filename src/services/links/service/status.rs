@@ -108,7 +108,8 @@ pub(super) async fn of(service: &ClusterLinks, node: &Node) -> Vec<LinkStatus> {
     for link in image.links().links() {
         queries.push(of_link(service, node, link));
     }
-    let all = join_all(queries).await;
+    let (mut all, damaged) = tokio::join!(join_all(queries), crate::damage::unrepaired(node));
+    crate::damage::add_warnings(node, &damaged, &mut all);
     *shown = Some((Instant::now(), image.applied(), all.clone()));
     all
 }
