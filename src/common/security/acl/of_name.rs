@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 
-use super::{ANY_USER, AccessRequest, Acl, PatternType, Permission, applies};
+use super::{ANY_USER, AccessRequest, Acl, AclFilter, PatternType, Permission, applies};
 use crate::authorizer::{Operation, ResourceType};
 use crate::user_groups::UserGroups;
 
@@ -92,6 +92,25 @@ impl OfName {
                 }
             }
         }
+    }
+
+    /// The ACLs that a filter may match, in sorted order. In a tree, only those with the filter's principal, and then with its host.
+    pub(super) fn candidates(&self, filter: &AclFilter) -> Vec<&Acl> {
+        let any = self.many().and_then(|many| Some((many, many.get_min()?)));
+        let (Some((many, any)), Some(principal)) = (any, filter.principal.as_deref()) else {
+            return self.iter().collect();
+        };
+        let host = filter.host.as_deref();
+        let first = Acl {
+            host: host.unwrap_or_default().to_owned(),
+            ..first_of(any.resource, any.pattern, &any.name, principal)
+        };
+        let from_first = many.range(first..).map(|acl| &**acl);
+        from_first
+            .take_while(|acl| {
+                acl.principal == principal && host.is_none_or(|host| acl.host == host)
+            })
+            .collect()
     }
 
     /// The ACLs that apply to a request, in no particular order.

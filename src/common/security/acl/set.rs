@@ -136,11 +136,18 @@ impl AclSet {
         acls.flat_map(|acls| acls.iter())
     }
 
-    /// The ACLs that match a filter, in sorted order. A filter with a name avoids a full scan.
+    /// The ACLs that match a filter, in sorted order. A filter with a name or a principal avoids a full scan.
     pub fn matching(&self, filter: &AclFilter) -> Vec<&Acl> {
-        let mut found = Vec::new();
+        let mut found: Vec<&Acl> = Vec::new();
         for ((resource, pattern), names) in &self.by_name {
             if filter.resource.is_some_and(|wanted| wanted != *resource) {
+                continue;
+            }
+            if let (None, Some(principal)) = (&filter.name, filter.principal.as_deref()) {
+                for permission in [Permission::Deny, Permission::Allow] {
+                    let acls = self.of_principal((*resource, principal, permission));
+                    found.extend(acls.filter(|acl| acl.pattern == *pattern && filter.matches(acl)));
+                }
                 continue;
             }
             let named: Vec<&OfName> = match (filter.name.as_deref(), filter.pattern, pattern) {
@@ -153,9 +160,10 @@ impl AclSet {
                     both.filter_map(|name| names.acls.get(name)).collect()
                 }
             };
-            let acls = named.into_iter().flat_map(|acls| acls.iter());
+            let acls = named.into_iter().flat_map(|acls| acls.candidates(filter));
             found.extend(acls.filter(|acl| filter.matches(acl)));
         }
+        found.sort_unstable();
         found
     }
 
@@ -242,7 +250,7 @@ impl AclSet {
         with(Permission::Allow).any(|acl| !is_denied(acl))
     }
 
-    fn of_principal<'a>(&'a self, key: PrincipalKey<'a>) -> impl Iterator<Item = &'a Acl> {
+    fn of_principal<'a>(&'a self, key: PrincipalKey<'_>) -> impl Iterator<Item = &'a Acl> {
         let (resource, principal, permission) = key;
         let first = ByPrincipal(Arc::new(Acl {
             permission,
@@ -250,7 +258,12 @@ impl AclSet {
         }));
         let from_first = self.by_principal.range(first..);
         from_first
-            .take_while(move |entry| entry.key() == key)
+            .take_while(move |entry| {
+                let acl = &entry.0;
+                acl.resource == resource
+                    && acl.principal == principal
+                    && acl.permission == permission
+            })
             .map(|entry| &*entry.0)
     }
 }
@@ -261,6 +274,43 @@ mod tests {
     use crate::authorizer::Operation;
     use rand::seq::IndexedRandom;
     use rand::{RngExt, SeedableRng};
+
+    #[test]
+    fn a_filter_with_a_principal_visits_only_its_acls() {
+        let mut set = AclSet::default();
+        for n in 0..400 {
+            let user = format!("User:u{}", n % 50);
+            let name = if n < 200 { "b" } else { "a" };
+            let mut acl = Acl::allow(user, Operation::Read, ResourceType::Topic, name);
+            acl.host = format!("10.0.0.{}", n / 50 % 2);
+            if n / 100 % 2 == 1 {
+                acl.permission = Permission::Deny;
+            }
+            set.insert(acl);
+        }
+        let names = set.by_name.values().next().unwrap();
+        for (principal, host, count) in [
+            ("User:u1", None, 4),
+            ("User:u1", Some("10.0.0.1"), 2),
+            ("User:u1", Some("*"), 0),
+            ("User:u", None, 0),
+        ] {
+            for name in [None, Some("a")] {
+                let filter = AclFilter {
+                    name: name.map(str::to_owned),
+                    principal: Some(principal.to_owned()),
+                    host: host.map(str::to_owned),
+                    ..AclFilter::ANY
+                };
+                let expected = Vec::from_iter(set.iter().filter(|acl| filter.matches(acl)));
+                assert_eq!(set.matching(&filter), expected, "{filter:?}");
+                assert_eq!(
+                    names.acls.get("a").unwrap().candidates(&filter).len(),
+                    count
+                );
+            }
+        }
+    }
 
     /// The indexes must not change any decision, whether a name has few ACLs or many.
     #[test]
