@@ -522,3 +522,14 @@ fn a_node_with_seeds_never_starts_its_own_cluster() {
         );
     }
 }
+
+#[test]
+fn the_security_of_redpandas_own_object_store_does_not_prevent_the_start() {
+    for property in [
+        "cloud_storage_disable_tls=true",
+        "iceberg_rest_catalog_authentication_mode=oauth2",
+    ] {
+        let plan = Fake::new().plan(&format!("start --set redpanda.{property}"));
+        assert_eq!(warnings(&plan).len(), 1, "{property}");
+    }
+}

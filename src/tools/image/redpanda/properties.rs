@@ -156,6 +156,14 @@ pub(super) const GUARDED: [&str; 8] = [
     "nodelete",
 ];
 
+/// Prefixes of the properties with which Redpanda connects to other systems. dohle opens none of these connections, so they protect nothing.
+const OUTBOUND: [&str; 2] = ["redpanda.cloud_storage_", "redpanda.iceberg_"];
+
+fn is_guarded(key: &str) -> bool {
+    GUARDED.iter().any(|word| key.contains(word))
+        && !OUTBOUND.iter().any(|prefix| key.starts_with(prefix))
+}
+
 /// The value that stands for null, if null removes a limit. For any other property, null is the same as no value.
 pub(super) fn value_of_null(key: &str) -> Option<String> {
     match key.strip_prefix("redpanda.")? {
@@ -203,7 +211,7 @@ pub(super) fn translate(properties: Properties, plan: &mut Plan) -> Result<(), R
                 ));
             }
             Some(Meaning::Tls) => plan.note(input, Ignored, "TLS is not enabled"),
-            None if !is_off && GUARDED.iter().any(|word| key.contains(word)) => {
+            None if !is_off && is_guarded(&key) => {
                 return Err(Rejection::new(
                     input,
                     "dohle has no such setting, and ignoring it could leave the cluster less secure; remove it",
