@@ -45,6 +45,8 @@ COPY config/image/start config/image/run config/image/kafka-storage /usr/local/l
 COPY config/image/confluent-run /etc/confluent/docker/run
 COPY config/image/confluent-configure /etc/confluent/docker/configure
 COPY config/image/cub /usr/local/bin/
+# /bin is last in PATH, so a real curl in a derived image takes precedence.
+COPY config/image/curl /bin/
 # Scripts written for Kafka's images look for these files, and rewrite some of them. Any user may write to the data directories.
 # As in Confluent's image, user 1000 and group 0 may write to /etc/kafka, and only user 1000 to /etc/confluent/docker.
 # The scripts are copied because users mount their own over /entrypoint.sh or /etc/kafka, and a mount follows a symbolic link.

@@ -68,3 +68,18 @@ pub(crate) async fn bind_registry(addresses: &str) -> Result<Vec<TcpListener>, B
     }
     Ok(sockets)
 }
+
+/// The image sets these addresses by default, and several nodes may share one network. A conflict therefore does not prevent the start.
+pub(crate) async fn bind_redpanda(config: &BrokerConfig) -> Vec<TcpListener> {
+    let mut sockets = Vec::new();
+    let addresses = config.http_redpanda_listen.split(',').map(str::trim);
+    for address in addresses.filter(|address| !address.is_empty()) {
+        match bind(address).await {
+            Ok(socket) => sockets.push(socket),
+            Err(error) => {
+                dohle_base::warn!(%address, %error, "cannot listen on http.redpanda.listen; Redpanda's health checks do not reach this node");
+            }
+        }
+    }
+    sockets
+}

@@ -180,6 +180,7 @@ async fn open_and_start(
     let open = listeners::open_all(&config).await?;
     let http = http_ports::bind_main(&config).await?;
     let registry = http_ports::bind_registry(&registry_address(&config)).await?;
+    let probes = http_ports::bind_redpanda(&config).await;
     // Log this only now, so that a port conflict is reported in a single line.
     dohle_base::info!(
         release = env!("CARGO_PKG_VERSION"),
@@ -220,14 +221,16 @@ async fn open_and_start(
     let supervisor = shown.readiness.supervisor();
     let shutdown = ShutdownSignal::new(supervisor);
     let schema_registry = registry.first().and_then(|socket| socket.local_addr().ok());
-    for socket in registry {
-        let (tls, routes, stop) = (
-            pages.clone(),
-            added.registry_routes.clone(),
-            shutdown.subscribe(),
-        );
-        let served = dohle_net::http::serve_routes(socket, tls, shown.clone(), routes, stop);
-        tokio::spawn(supervisor.until_shutdown("schema-registry-listener", served));
+    let probe_routes = dohle_net::http::redpanda::routes();
+    for (task, sockets, routes) in [
+        ("schema-registry-listener", registry, &added.registry_routes),
+        ("redpanda-probe-listener", probes, &probe_routes),
+    ] {
+        for socket in sockets {
+            let (tls, routes, stop) = (pages.clone(), routes.clone(), shutdown.subscribe());
+            let served = dohle_net::http::serve_routes(socket, tls, shown.clone(), routes, stop);
+            tokio::spawn(supervisor.until_shutdown(task, served));
+        }
     }
     let http = http.map(|socket| {
         let address = socket.local_addr().ok();

@@ -73,7 +73,7 @@ pub(crate) fn check_listeners(
 
 fn serves_https(config: &BrokerConfig) -> bool {
     let registry = crate::registry_address(config);
-    let addresses = [&config.http_listen, &registry];
+    let addresses = [&config.http_listen, &config.http_redpanda_listen, &registry];
     config.http_tls && addresses.iter().any(|address| !address.is_empty())
 }
 

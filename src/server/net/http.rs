@@ -5,6 +5,7 @@
 mod balance;
 mod health;
 mod loggers;
+pub mod redpanda;
 #[cfg(test)]
 mod tests;
 

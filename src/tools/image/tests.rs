@@ -372,6 +372,7 @@ fn redpandas_flags_become_options() {
         ("inter.broker.listener.name", "IN"),
         ("super.users", "User:a;User:b"),
         ("schema.registry.listen", "0.0.0.0:8081"),
+        ("http.redpanda.listen", "0.0.0.0:9644"),
     ] {
         assert_eq!(option(&plan, name), Some(expected));
     }

@@ -106,6 +106,20 @@ async fn a_node_is_ready_only_while_it_serves_and_live_all_along() {
 }
 
 #[tokio::test]
+async fn redpandas_probes_pass_only_while_the_node_is_ready() {
+    let served = start_with_routes(&["http.token=hush"], redpanda::routes()).await;
+    for (phase, status) in [(Phase::Starting, 503), (Phase::Ready, 200)] {
+        served.state.readiness.enter(phase);
+        let (code, _, body) = served.call("GET", "/v1/status/ready").await;
+        assert_eq!((code, body.contains("ready")), (status, status == 200));
+        for path in ["/v1/brokers", "/v1/cluster/health_overview"] {
+            assert_eq!(served.status("GET", path).await, status);
+            assert_eq!(served.status("PUT", path).await, 405);
+        }
+    }
+}
+
+#[tokio::test]
 async fn changes_require_the_token() {
     let delay = "connection.failed.authentication.delay.ms=300";
     let served = start_with(&["http.token=hush", delay]).await;

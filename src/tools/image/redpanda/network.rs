@@ -14,6 +14,7 @@ use crate::{data_dir, first_users, variable_files};
 const AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
 const SCRAM: [&str; 2] = ["SCRAM-SHA-256", "SCRAM-SHA-512"];
 const RPC_PORT: u16 = 33145;
+const ADMIN_PORT: u16 = 9644;
 
 #[derive(Debug, Clone)]
 struct Address {
@@ -141,6 +142,7 @@ pub(super) fn translate(
     let stored_id = data_dir::stored_id(&node.first_log_dir(), node.container);
     let first = listeners(properties, node.plan)?;
     first_user(node)?;
+    admin_api(properties, node.plan);
     if let Some(id) = node
         .option("node.id")
         .filter(|_| !properties.0.contains_key("redpanda.node_id"))
@@ -193,6 +195,22 @@ pub(super) fn translate(
     } else {
         first.host_port()
     })
+}
+
+/// Only health checks use these addresses, so a faulty one does not prevent the start.
+fn admin_api(properties: &mut Properties, plan: &mut Plan) {
+    match take_addresses(properties, "redpanda.admin", ADMIN_PORT) {
+        Ok(mut addresses) => {
+            addresses.resize(addresses.len().max(1), Address::any(ADMIN_PORT));
+            let input = addresses.first().map_or(DEFAULT, |first| &first.input);
+            plan.set(
+                input,
+                "http.redpanda.listen",
+                &list(&addresses, Address::host_port),
+            );
+        }
+        Err(Rejection { input, reason }) => plan.note(&input, Warning, reason),
+    }
 }
 
 fn listeners(properties: &mut Properties, plan: &mut Plan) -> Result<Address, Rejection> {

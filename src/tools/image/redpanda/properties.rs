@@ -17,7 +17,8 @@ enum Meaning {
 }
 
 const PROXY: &str = "dohle does not serve the HTTP proxy; use a Kafka client";
-const ADMIN: &str = "dohle does not serve Redpanda's Admin API on port 9644; check the node's health with `rpk cluster health`";
+const ADMIN_TLS: &str =
+    "dohle serves only the health checks of the Admin API, which use TLS if KAFKA_HTTP_TLS is true";
 const ALWAYS_ON: &str = "dohle always supports it";
 const OWN_REPLICAS: &str = "dohle replicates its internal topics to up to three brokers";
 
@@ -119,8 +120,7 @@ const PROPERTIES: &[(&str, Meaning)] = &[
         "redpanda.enable_metrics_reporter",
         Meaning::Unused("dohle sends no usage data"),
     ),
-    ("redpanda.admin", Meaning::NotServed(ADMIN)),
-    ("redpanda.admin_api_tls", Meaning::NotServed(ADMIN)),
+    ("redpanda.admin_api_tls", Meaning::NotServed(ADMIN_TLS)),
     (
         "redpanda.data_transforms_enabled",
         Meaning::NotServed("dohle does not run transforms"),
