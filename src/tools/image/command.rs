@@ -50,6 +50,26 @@ impl NodeCommand {
                 .any(|arg| HELP_FLAGS.contains(&arg.as_str()))
     }
 
+    /// Whether the command fills new log directories for a later start.
+    pub fn creates_cluster(&self) -> bool {
+        let only_reports = |arg: &String| arg == "--dry-run" || HELP_FLAGS.contains(&arg.as_str());
+        ["import", "restore"].contains(&self.name.as_str()) && !self.args.iter().any(only_reports)
+    }
+
+    /// The values of `--from`.
+    pub fn sources(&self) -> Vec<String> {
+        let (mut sources, mut is_source) = (Vec::new(), false);
+        for arg in &self.args {
+            if arg.starts_with('-') {
+                is_source = arg == "--from";
+                sources.extend(arg.strip_prefix("--from=").map(str::to_owned));
+            } else if is_source {
+                sources.push(arg.clone());
+            }
+        }
+        sources
+    }
+
     pub fn options(&self, container: &dyn Container) -> Options {
         let (mut options, mut args) = (Options::default(), self.args.iter());
         while let Some(arg) = args.next() {

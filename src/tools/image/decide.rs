@@ -113,7 +113,12 @@ impl Node<'_> {
         if !is_own_file && self.options.file.as_deref() == Some(confluent::PROPERTIES) {
             self.add_image_defaults();
         }
-        let writes = starts || self.command.name == "standalone";
+        if self.command.creates_cluster() {
+            self.plan.reads = self.command.sources();
+            let url = self.option("remote.log.storage.url").unwrap_or_default();
+            self.plan.bucket_dir = url.strip_prefix("file://").map(str::to_owned);
+        }
+        let writes = starts || self.command.name == "standalone" || self.command.creates_cluster();
         Ok(Next::Dohle {
             args: self.arguments(is_own_file),
             writes_to: if writes { dirs } else { Vec::new() },

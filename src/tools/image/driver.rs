@@ -23,6 +23,8 @@ const CUSTOMIZED: &str = "--customized";
 const RUN_INIT_SCRIPTS: &str = r#"set -e; for script; do echo "running init script $script" >&2; if [ -x "$script" ]; then "$script"; else . "$script"; fi; done"#;
 /// The script runs in the shell that becomes the broker, so that it can export variables and set limits.
 const RUN_CUSTOM_SCRIPT: &str = r#"KAFKA_HOME=${KAFKA_HOME:-/opt/kafka}; eval "$CUSTOM_INIT_SCRIPT" && exec "$0" "$@"; echo "CUSTOM_INIT_SCRIPT failed; the broker was not started" >&2; exit 1"#;
+/// Succeeds if the user can write to the directory `$0`, unless that is empty, and can read all files in the other arguments.
+const CHECK_ACCESS: &str = r#"{ [ -z "$0" ] || [ -w "$0" ]; } && { [ $# = 0 ] || find -L "$@" -name lost+found -prune -o -type f -exec head -c 1 {} +; }"#;
 
 struct Host<'a> {
     command_name: &'a dyn Fn(&str) -> Option<String>,
@@ -165,8 +167,8 @@ fn prepare(preparation: &Preparation) -> std::io::Result<()> {
     }
 }
 
-/// Gives empty log directories that root owns to the first directory's owner, or to an unprivileged user. Changes nothing if one of them is not empty.
-fn give_away(host: &Host<'_>, dirs: &[String]) -> std::io::Result<()> {
+/// Gives empty log directories that root owns to the first directory's owner, or else to `new_owner`. Changes nothing if one of them is not empty.
+fn give_away(host: &Host<'_>, dirs: &[String], new_owner: (u32, u32)) -> std::io::Result<()> {
     let mut owners = Vec::new();
     for dir in dirs {
         fs::create_dir_all(dir)?;
@@ -180,30 +182,52 @@ fn give_away(host: &Host<'_>, dirs: &[String]) -> std::io::Result<()> {
         .first()
         .copied()
         .filter(|(user, _)| *user != 0)
-        .unwrap_or((UNPRIVILEGED, UNPRIVILEGED));
+        .unwrap_or(new_owner);
     let mut roots = dirs.iter().zip(owners).filter(|(_, (user, _))| *user == 0);
     roots.try_for_each(|(dir, _)| std::os::unix::fs::chown(dir, Some(user), Some(group)))
 }
 
-/// The user and the group that a command should write `dirs` as, if root may switch to them.
-fn owner(host: &Host<'_>, dirs: &[String]) -> Option<(u32, u32)> {
+/// The user and the group that a command should write `dirs` as, if root may switch to them, and they can use the command's other directories.
+fn owner(host: &Host<'_>, dirs: &[String], plan: &Plan) -> Option<(u32, u32)> {
     let first = dirs
         .first()
         .filter(|_| rustix::process::geteuid().is_root())?;
-    let may_switch = |(user, group): (u32, u32)| {
+    let owner_of = |path: &String| {
+        let found = fs::metadata(path).ok()?;
+        Some((found.uid(), found.gid())).filter(|(user, _)| *user != 0)
+    };
+    let is_suitable = |&(user, group): &(u32, u32)| {
         Command::new("/bin/sh")
-            .args(["-c", ":"])
+            .args([
+                "-c",
+                CHECK_ACCESS,
+                plan.bucket_dir.as_deref().unwrap_or_default(),
+            ])
+            .args(&plan.reads)
             .uid(user)
             .gid(group)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
             .status()
-            .is_ok()
+            .is_ok_and(|status| status.success())
     };
-    if may_switch((UNPRIVILEGED, UNPRIVILEGED)) {
+    let others = plan
+        .reads
+        .iter()
+        .chain(&plan.bucket_dir)
+        .filter_map(owner_of);
+    let mut candidates = [(UNPRIVILEGED, UNPRIVILEGED)].into_iter().chain(others);
+    if let Some(new_owner) = candidates.find(is_suitable) {
         // The node reports a directory that it cannot use.
-        let _ = give_away(host, dirs);
+        let _ = give_away(host, dirs, new_owner);
     }
-    let found = fs::metadata(first).ok()?;
-    Some((found.uid(), found.gid())).filter(|owner| owner.0 != 0 && may_switch(*owner))
+    let owner = owner_of(first).filter(is_suitable);
+    if owner.is_none() && Path::new(first).is_dir() {
+        print_warning(&format!(
+            "running as root, so root owns the new files in {first}. To run the broker as another user, give that user the whole directory with chown -R"
+        ));
+    }
+    owner
 }
 
 fn report(plan: &Plan) {
@@ -297,7 +321,7 @@ pub fn run(
                     }
                 }
                 let mut dohle = command(&own, variables);
-                if let Some((user, group)) = owner(&host, &writes_to) {
+                if let Some((user, group)) = owner(&host, &writes_to, &plan) {
                     dohle.uid(user).gid(group);
                 }
                 dohle.arg0("dohle").args(args);

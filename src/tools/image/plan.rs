@@ -91,6 +91,10 @@ pub(crate) struct Plan {
     /// The input of each pair in `set`.
     pub set_by: Vec<String>,
     pub preparations: Vec<Preparation>,
+    /// Kafka's log directories, all of whose files an import must be able to read.
+    pub reads: Vec<String>,
+    /// The directory of a `file://` bucket, to which an import or a restore must be able to write.
+    pub bucket_dir: Option<String>,
     pub notes: Vec<Note>,
     /// The notes that the command prints.
     pub shown: &'static [Outcome],

@@ -67,9 +67,11 @@ impl Container for Fake {
     }
 
     fn command_name(&self, word: &str) -> Option<String> {
-        ["run", "check", "health", "groups", "topic"]
-            .contains(&word)
-            .then(|| word.to_owned())
+        [
+            "run", "check", "health", "groups", "topic", "import", "restore",
+        ]
+        .contains(&word)
+        .then(|| word.to_owned())
     }
 
     fn option(&self, option: &str, options: &Options, variables: &Variables) -> Option<String> {
@@ -532,5 +534,24 @@ fn the_security_of_redpandas_own_object_store_does_not_prevent_the_start() {
     ] {
         let plan = Fake::new().plan(&format!("start --set redpanda.{property}"));
         assert_eq!(warnings(&plan).len(), 1, "{property}");
+    }
+}
+
+#[test]
+fn an_import_and_a_restore_write_as_the_owner_of_the_log_directory() {
+    let container = Fake::new().variable("KAFKA_REMOTE_LOG_STORAGE_URL", "file:///bucket");
+    for (line, reads, writes) in [
+        ("import | --from | /a | /b | --set | c=d", "/a /b", true),
+        ("import | --from=/a | --copy", "/a", true),
+        ("restore | --topic | t", "", true),
+        ("restore | --dry-run", "", false),
+    ] {
+        let (plan, next) = container.decide(line).unwrap();
+        assert!(
+            matches!(next, Next::Dohle { writes_to, .. } if writes_to.is_empty() != writes),
+            "{line}"
+        );
+        assert_eq!(plan.reads.join(" "), reads);
+        assert_eq!(plan.bucket_dir.as_deref(), writes.then_some("/bucket"));
     }
 }
