@@ -4,6 +4,8 @@ use crate::container::{Container, Kind};
 use crate::plan::{Outcome, Plan, Preparation, Rejection};
 
 pub(crate) const DEFAULT: &str = "/data";
+/// Holds the data if `DEFAULT` has the user's own files.
+const SPARE: &str = "/var/lib/kafka/data";
 const META: &str = "meta.properties";
 const REDPANDA_DIR: &str = "/var/lib/redpanda/data";
 
@@ -119,6 +121,48 @@ pub(crate) fn choose(wanted: Option<&str>, is_redpanda: bool, container: &dyn Co
     };
     let dir = with_data.map(|place| place.dir).or(wanted).or_else(mounted);
     dir.unwrap_or(DEFAULT).to_owned()
+}
+
+/// The paths in `DEFAULT` that the user has mounted for another purpose. A hidden file or a saved cluster id may belong to a volume for the broker.
+fn users_paths(container: &dyn Container) -> Vec<String> {
+    if has_data(DEFAULT, container) {
+        return Vec::new();
+    }
+    let is_users = |name: &String| {
+        let letters = name.to_ascii_lowercase().replace(['-', '_', '.'], "");
+        !name.starts_with('.') && name != "lost+found" && !letters.contains("clusterid")
+    };
+    let names = container.entries(DEFAULT).into_iter().filter(is_users);
+    names.map(|name| format!("{DEFAULT}/{name}")).collect()
+}
+
+/// Kafka's images do not use `DEFAULT`, so files that were written for them mount samples there. Returns the directory that then replaces it.
+/// A subdirectory still prevents the start, because it may be the node's real log directory.
+pub(crate) fn spare(plan: &Plan, container: &dyn Container) -> Option<&'static str> {
+    let is_for_kafka = plan.variables.keys().any(|name| {
+        name.ends_with("_ZOOKEEPER_CONNECT") || name.ends_with("_CONTROLLER_LISTENER_NAMES")
+    });
+    let paths = users_paths(container);
+    let has_only_files = !paths.is_empty() && paths.iter().all(|path| container.is_file(path));
+    (is_for_kafka && has_only_files && container.is_writable(SPARE)).then_some(SPARE)
+}
+
+/// `dir` is the image's choice. The node's own messages name `log.dirs`, which the user has not set.
+pub(crate) fn note_users_files(dir: &str, container: &dyn Container, plan: &mut Plan) {
+    let is_unmounted = || {
+        !["/var/lib/kafka", SPARE]
+            .iter()
+            .any(|path| container.is_mounted(path))
+    };
+    let text = match dir {
+        _ if users_paths(container).is_empty() => return,
+        DEFAULT => "has other files, but is this image's log directory. To keep the node's data apart from them, set KAFKA_LOG_DIRS".to_owned(),
+        SPARE if is_unmounted() => format!(
+            "has other files, so the node's data is in {SPARE}, and is deleted with the container. To keep the records, mount a volume there, or set KAFKA_LOG_DIRS"
+        ),
+        _ => return,
+    };
+    plan.note(DEFAULT, Outcome::Warning, text);
 }
 
 /// The id of the node that owns `dir`.

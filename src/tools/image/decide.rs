@@ -238,11 +238,13 @@ impl Node<'_> {
             Some(dirs) if is_overridden || !(has_image_file && dirs == data_dir::DEFAULT) => {
                 Err(split(&dirs))
             }
-            _ => Ok(data_dir::choose(
-                wanted,
-                redpanda::is_requested(self),
-                self.container,
-            )),
+            _ => {
+                let dir = data_dir::choose(wanted, redpanda::is_requested(self), self.container);
+                let is_start = self.command.starts() || self.command.name == "check";
+                let spare = data_dir::spare(self.plan, self.container)
+                    .filter(|_| is_start && wanted.is_none() && dir == data_dir::DEFAULT);
+                Ok(spare.map_or(dir, str::to_owned))
+            }
         }
     }
 
@@ -263,6 +265,7 @@ impl Node<'_> {
                     .variables
                     .retain(|name, _| name != "KAFKA_CFG_LOG_DIR" && name != "KAFKA_LOG_DIR");
                 self.plan.set("the container's volumes", "log.dirs", &dir);
+                data_dir::note_users_files(&dir, self.container, self.plan);
                 split(&dir)
             }
         };

@@ -555,3 +555,27 @@ fn an_import_and_a_restore_write_as_the_owner_of_the_log_directory() {
         assert_eq!(plan.bucket_dir.as_deref(), writes.then_some("/bucket"));
     }
 }
+
+#[test]
+fn samples_in_the_default_directory_are_left_alone_in_a_file_for_kafka() {
+    const KAFKA: &str = "KAFKA_ZOOKEEPER_CONNECT";
+    for (variable, entry, dir, warns) in [
+        (KAFKA, "orders.json", "/var/lib/kafka/data", true),
+        (KAFKA, "csv/orders.csv", "/data", true),
+        (KAFKA, "cluster_id", "/data", false),
+        (KAFKA, ".gitkeep", "/data", false),
+        ("OTHER", "orders.json", "/data", true),
+    ] {
+        let container = Fake::new().variable(variable, "a:1");
+        let container = container.file(&format!("/data/{entry}"), "");
+        let plan = container.plan("");
+        assert_eq!(option(&plan, "log.dirs"), Some(dir), "{entry}");
+        assert_eq!(warnings(&plan).contains(&"/data"), warns, "{entry}");
+        for plan in [
+            container.plan("restore"),
+            container.data("/data", 1).plan(""),
+        ] {
+            assert_eq!(option(&plan, "log.dirs"), Some("/data"), "{entry}");
+        }
+    }
+}
