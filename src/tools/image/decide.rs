@@ -115,6 +115,7 @@ impl Node<'_> {
         }
         if self.command.creates_cluster() {
             self.plan.reads = self.command.sources();
+            self.plan.reads.extend(self.options.file.clone());
             let url = self.option("remote.log.storage.url").unwrap_or_default();
             self.plan.bucket_dir = url.strip_prefix("file://").map(str::to_owned);
         }

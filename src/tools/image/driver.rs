@@ -222,7 +222,7 @@ fn owner(host: &Host<'_>, dirs: &[String], plan: &Plan) -> Option<(u32, u32)> {
         let _ = give_away(host, dirs, new_owner);
     }
     let owner = owner_of(first).filter(is_suitable);
-    if owner.is_none() && Path::new(first).is_dir() {
+    if owner.is_none() {
         print_warning(&format!(
             "running as root, so root owns the new files in {first}. To run the broker as another user, give that user the whole directory with chown -R"
         ));

@@ -91,7 +91,7 @@ pub(crate) struct Plan {
     /// The input of each pair in `set`.
     pub set_by: Vec<String>,
     pub preparations: Vec<Preparation>,
-    /// Kafka's log directories, all of whose files an import must be able to read.
+    /// The paths that an import or a restore must be able to read: Kafka's log directories, and the configuration file.
     pub reads: Vec<String>,
     /// The directory of a `file://` bucket, to which an import or a restore must be able to write.
     pub bucket_dir: Option<String>,

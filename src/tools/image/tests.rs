@@ -541,9 +541,13 @@ fn the_security_of_redpandas_own_object_store_does_not_prevent_the_start() {
 fn an_import_and_a_restore_write_as_the_owner_of_the_log_directory() {
     let container = Fake::new().variable("KAFKA_REMOTE_LOG_STORAGE_URL", "file:///bucket");
     for (line, reads, writes) in [
-        ("import | --from | /a | /b | --set | c=d", "/a /b", true),
-        ("import | --from=/a | --copy", "/a", true),
-        ("restore | --topic | t", "", true),
+        (
+            "import | --from | /a | /b | --set | c=d",
+            "/a /b /etc/dohle.toml",
+            true,
+        ),
+        ("import | --from=/a | --copy", "/a /etc/dohle.toml", true),
+        ("restore | --topic | t", "/etc/dohle.toml", true),
         ("restore | --dry-run", "", false),
     ] {
         let (plan, next) = container.decide(line).unwrap();
@@ -551,7 +555,7 @@ fn an_import_and_a_restore_write_as_the_owner_of_the_log_directory() {
             matches!(next, Next::Dohle { writes_to, .. } if writes_to.is_empty() != writes),
             "{line}"
         );
-        assert_eq!(plan.reads.join(" "), reads);
+        assert_eq!(plan.reads.join(" "), reads, "{line}");
         assert_eq!(plan.bucket_dir.as_deref(), writes.then_some("/bucket"));
     }
 }
