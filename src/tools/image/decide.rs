@@ -113,7 +113,13 @@ impl Node<'_> {
         if !is_own_file && self.options.file.as_deref() == Some(confluent::PROPERTIES) {
             self.add_image_defaults();
         }
-        let writes = starts || self.command.name == "standalone";
+        if self.command.creates_cluster() {
+            self.plan.reads = self.command.sources();
+            self.plan.reads.extend(self.options.file.clone());
+            let url = self.option("remote.log.storage.url").unwrap_or_default();
+            self.plan.bucket_dir = url.strip_prefix("file://").map(str::to_owned);
+        }
+        let writes = starts || self.command.name == "standalone" || self.command.creates_cluster();
         Ok(Next::Dohle {
             args: self.arguments(is_own_file),
             writes_to: if writes { dirs } else { Vec::new() },
@@ -233,11 +239,13 @@ impl Node<'_> {
             Some(dirs) if is_overridden || !(has_image_file && dirs == data_dir::DEFAULT) => {
                 Err(split(&dirs))
             }
-            _ => Ok(data_dir::choose(
-                wanted,
-                redpanda::is_requested(self),
-                self.container,
-            )),
+            _ => {
+                let dir = data_dir::choose(wanted, redpanda::is_requested(self), self.container);
+                let is_start = self.command.starts() || self.command.name == "check";
+                let spare = data_dir::spare(self.plan, self.container)
+                    .filter(|_| is_start && wanted.is_none() && dir == data_dir::DEFAULT);
+                Ok(spare.map_or(dir, str::to_owned))
+            }
         }
     }
 
@@ -258,6 +266,7 @@ impl Node<'_> {
                     .variables
                     .retain(|name, _| name != "KAFKA_CFG_LOG_DIR" && name != "KAFKA_LOG_DIR");
                 self.plan.set("the container's volumes", "log.dirs", &dir);
+                data_dir::note_users_files(&dir, self.container, self.plan);
                 split(&dir)
             }
         };

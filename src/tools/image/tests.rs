@@ -67,9 +67,11 @@ impl Container for Fake {
     }
 
     fn command_name(&self, word: &str) -> Option<String> {
-        ["run", "check", "health", "groups", "topic"]
-            .contains(&word)
-            .then(|| word.to_owned())
+        [
+            "run", "check", "health", "groups", "topic", "import", "restore",
+        ]
+        .contains(&word)
+        .then(|| word.to_owned())
     }
 
     fn option(&self, option: &str, options: &Options, variables: &Variables) -> Option<String> {
@@ -372,6 +374,7 @@ fn redpandas_flags_become_options() {
         ("inter.broker.listener.name", "IN"),
         ("super.users", "User:a;User:b"),
         ("schema.registry.listen", "0.0.0.0:8081"),
+        ("http.redpanda.listen", "0.0.0.0:9644"),
     ] {
         assert_eq!(option(&plan, name), Some(expected));
     }
@@ -520,5 +523,63 @@ fn a_node_with_seeds_never_starts_its_own_cluster() {
             Some("n-0:33145"),
             "{flag}"
         );
+    }
+}
+
+#[test]
+fn the_security_of_redpandas_own_object_store_does_not_prevent_the_start() {
+    for property in [
+        "cloud_storage_disable_tls=true",
+        "iceberg_rest_catalog_authentication_mode=oauth2",
+    ] {
+        let plan = Fake::new().plan(&format!("start --set redpanda.{property}"));
+        assert_eq!(warnings(&plan).len(), 1, "{property}");
+    }
+}
+
+#[test]
+fn an_import_and_a_restore_write_as_the_owner_of_the_log_directory() {
+    let container = Fake::new().variable("KAFKA_REMOTE_LOG_STORAGE_URL", "file:///bucket");
+    for (line, reads, writes) in [
+        (
+            "import | --from | /a | /b | --set | c=d",
+            "/a /b /etc/dohle.toml",
+            true,
+        ),
+        ("import | --from=/a | --copy", "/a /etc/dohle.toml", true),
+        ("restore | --topic | t", "/etc/dohle.toml", true),
+        ("restore | --dry-run", "", false),
+    ] {
+        let (plan, next) = container.decide(line).unwrap();
+        assert!(
+            matches!(next, Next::Dohle { writes_to, .. } if writes_to.is_empty() != writes),
+            "{line}"
+        );
+        assert_eq!(plan.reads.join(" "), reads, "{line}");
+        assert_eq!(plan.bucket_dir.as_deref(), writes.then_some("/bucket"));
+    }
+}
+
+#[test]
+fn samples_in_the_default_directory_are_left_alone_in_a_file_for_kafka() {
+    const KAFKA: &str = "KAFKA_ZOOKEEPER_CONNECT";
+    for (variable, entry, dir, warns) in [
+        (KAFKA, "orders.json", "/var/lib/kafka/data", true),
+        (KAFKA, "csv/orders.csv", "/data", true),
+        (KAFKA, "cluster_id", "/data", false),
+        (KAFKA, ".gitkeep", "/data", false),
+        ("OTHER", "orders.json", "/data", true),
+    ] {
+        let container = Fake::new().variable(variable, "a:1");
+        let container = container.file(&format!("/data/{entry}"), "");
+        let plan = container.plan("");
+        assert_eq!(option(&plan, "log.dirs"), Some(dir), "{entry}");
+        assert_eq!(warnings(&plan).contains(&"/data"), warns, "{entry}");
+        for plan in [
+            container.plan("restore"),
+            container.data("/data", 1).plan(""),
+        ] {
+            assert_eq!(option(&plan, "log.dirs"), Some("/data"), "{entry}");
+        }
     }
 }

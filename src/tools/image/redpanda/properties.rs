@@ -17,7 +17,8 @@ enum Meaning {
 }
 
 const PROXY: &str = "dohle does not serve the HTTP proxy; use a Kafka client";
-const ADMIN: &str = "dohle does not serve Redpanda's Admin API on port 9644; check the node's health with `rpk cluster health`";
+const ADMIN_TLS: &str =
+    "dohle serves only the health checks of the Admin API, which use TLS if KAFKA_HTTP_TLS is true";
 const ALWAYS_ON: &str = "dohle always supports it";
 const OWN_REPLICAS: &str = "dohle replicates its internal topics to up to three brokers";
 
@@ -119,8 +120,7 @@ const PROPERTIES: &[(&str, Meaning)] = &[
         "redpanda.enable_metrics_reporter",
         Meaning::Unused("dohle sends no usage data"),
     ),
-    ("redpanda.admin", Meaning::NotServed(ADMIN)),
-    ("redpanda.admin_api_tls", Meaning::NotServed(ADMIN)),
+    ("redpanda.admin_api_tls", Meaning::NotServed(ADMIN_TLS)),
     (
         "redpanda.data_transforms_enabled",
         Meaning::NotServed("dohle does not run transforms"),
@@ -155,6 +155,14 @@ pub(super) const GUARDED: [&str; 8] = [
     "superuser",
     "nodelete",
 ];
+
+/// Prefixes of the properties with which Redpanda connects to other systems. dohle opens none of these connections, so they protect nothing.
+const OUTBOUND: [&str; 2] = ["redpanda.cloud_storage_", "redpanda.iceberg_"];
+
+fn is_guarded(key: &str) -> bool {
+    GUARDED.iter().any(|word| key.contains(word))
+        && !OUTBOUND.iter().any(|prefix| key.starts_with(prefix))
+}
 
 /// The value that stands for null, if null removes a limit. For any other property, null is the same as no value.
 pub(super) fn value_of_null(key: &str) -> Option<String> {
@@ -203,7 +211,7 @@ pub(super) fn translate(properties: Properties, plan: &mut Plan) -> Result<(), R
                 ));
             }
             Some(Meaning::Tls) => plan.note(input, Ignored, "TLS is not enabled"),
-            None if !is_off && GUARDED.iter().any(|word| key.contains(word)) => {
+            None if !is_off && is_guarded(&key) => {
                 return Err(Rejection::new(
                     input,
                     "dohle has no such setting, and ignoring it could leave the cluster less secure; remove it",
