@@ -175,6 +175,17 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, listener: "SSL", instance: "kafka-1:9404"}
             exp_annotations: {summary: "The certificate of SSL on kafka-1:9404 expires within two weeks"}
+  - name: OAuthKeysUnavailable
+    interval: 1m
+    input_series:
+      - {series: 'dohle_oauth_keys_current{listener="SASL_SSL",instance="kafka-1:9404"}', values: '1x5 0x30'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: OAuthKeysUnavailable}
+      - eval_time: 12m
+        alertname: OAuthKeysUnavailable
+        exp_alerts:
+          - exp_labels: {severity: ticket, listener: "SASL_SSL", instance: "kafka-1:9404"}
+            exp_annotations: {summary: "kafka-1:9404 cannot load the identity provider's keys for SASL_SSL: logins with tokens may fail"}
   - name: NotCompacted
     interval: 1m
     input_series:

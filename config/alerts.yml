@@ -130,6 +130,11 @@ groups:
         expr: dohle_certificate_end_time_seconds - time() < 14 * 86400
         labels: {severity: ticket}
         annotations: {summary: "The certificate of {{ $labels.listener }} on {{ $labels.instance }} expires within two weeks"}
+      - alert: OAuthKeysUnavailable
+        expr: dohle_oauth_keys_current == 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} cannot load the identity provider's keys for {{ $labels.listener }}: logins with tokens may fail"}
       - alert: NotCompacted
         expr: dohle_log_cleaner_uncleanable_partitions > 0 or dohle_log_cleaner_dead_threads > 0
         for: 15m

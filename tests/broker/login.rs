@@ -141,6 +141,7 @@ async fn users_of_plain_change_while_the_node_runs() {
         client.authenticate(token) == Some(0)
     };
     assert!(logs_in(b"\0a\0b") && !logs_in(b"\0c\0d"));
+    assert!(!broker.readiness.is_ready(), "the broker has no keys");
     let users = USERS.replace("user_a=\"b\"", "user_c=\"d\"");
     let option = "listener.name.sasl_plaintext.plain.sasl.jaas.config";
     let command = Command::alter_configs(
@@ -192,30 +193,38 @@ async fn a_token_signed_by_a_trusted_key_is_accepted() {
         ("sasl.oauthbearer.allow.unverified.issuer", "true"),
     ];
     let broker = start(&options);
-    let token = |audience: &str| {
+    let token = |key_id: &str, audience: &str| {
+        let header = format!(r#"{{"alg":"ES256","kid":"{key_id}"}}"#);
         let claims = format!(r#"{{"sub":"a","aud":"{audience}","iat":1,"exp":4000000000}}"#);
-        let said = format!(
-            "{}.{}",
-            part(br#"{"alg":"ES256","kid":"k"}"#),
-            part(claims.as_bytes())
-        );
+        let said = format!("{}.{}", part(header.as_bytes()), part(claims.as_bytes()));
         let signature = key.sign(&random, said.as_bytes()).unwrap();
         format!(
             "n,,\x01auth=Bearer {said}.{}\x01\x01",
             part(signature.as_ref())
         )
     };
-    // The node fetches the keys during startup, and retries after 0.1 s and 0.3 s.
-    wait::assert_within("the token is accepted", Duration::from_secs(4), &|| {
+    // The first two fetches fail. Meanwhile, the broker closes the connection instead of rejecting the token.
+    wait::assert_within("the token is accepted", wait::SOON, &|| {
         let mut client = broker.connect();
         assert_eq!(client.handshake(1, "OAUTHBEARER"), Some(0));
-        assert_eq!(client.authenticate(token("kafka").as_bytes()), Some(0));
-        client.is_served()
+        let response = client.authenticate(token("k", "kafka").as_bytes());
+        assert!(response.is_none() || client.is_served());
+        response.is_some()
     });
+    wait::assert_within("the broker is ready", wait::SOON, &|| {
+        broker.readiness.is_ready()
+    });
+    // The provider may have published this key since the last fetch.
+    let mut client = broker.connect();
+    client.handshake(1, "OAUTHBEARER");
+    assert_eq!(client.authenticate(token("new", "kafka").as_bytes()), None);
     let mut client = broker.connect();
     client.handshake(1, "OAUTHBEARER");
     // The broker first sends the error details, and then fails the authentication.
-    assert_eq!(client.authenticate(token("others").as_bytes()), Some(0));
+    assert_eq!(
+        client.authenticate(token("k", "others").as_bytes()),
+        Some(0)
+    );
     assert_eq!(client.authenticate(b"\x01"), Some(58));
     assert_eq!(client.next_frame(), None);
 }

@@ -341,6 +341,15 @@ impl<'a> Token<'a> {
             Some(keys) if self.is_signed_by(keys) => {}
             Some(_) => return Err("the token is not signed by a trusted key"),
         }
+        self.check_claims(rules, now_ms)
+    }
+
+    /// Whether the token has a signature, and would be accepted if that were valid.
+    pub fn is_plausible(&self, rules: &Rules, now_ms: i64) -> bool {
+        !self.signature.is_empty() && self.check_claims(rules, now_ms).is_ok()
+    }
+
+    fn check_claims(&self, rules: &Rules, now_ms: i64) -> Result<Bearer, Refused> {
         self.check_times(rules, now_ms)?;
         if !self.is_for(&rules.audience) {
             return Err("the token's audience (aud) does not match");

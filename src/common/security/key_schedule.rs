@@ -1,11 +1,17 @@
 //! When to fetch the keys that verify tokens: periodically, with increasing backoff after a failure, and early when a token refers
 //! to an unknown key.
 
+use std::collections::BTreeMap;
+
+use sha2::{Digest as _, Sha256};
+
 use dohle_base::backoff::Backoff;
 use dohle_base::state_machine::Tick;
 
 /// The minimum interval between refreshes triggered by tokens with unknown keys.
 const MIN_REFRESH_INTERVAL_MS: u64 = 10_000;
+/// Anyone can send tokens with invented key ids.
+const MAX_UNKNOWN_KEYS: usize = 1000;
 
 #[derive(Debug, Clone)]
 pub struct KeySchedule {
@@ -57,6 +63,31 @@ impl KeySchedule {
     }
 }
 
+/// Distinguishes a key that the provider does not publish from one that has not been fetched yet.
+#[derive(Debug, Default)]
+pub struct UnknownKeys {
+    /// When a token first referred to each key, by the hash of the key id.
+    first_seen: BTreeMap<Vec<u8>, Tick>,
+    /// When the last successful fetch started.
+    fetched_at: Option<Tick>,
+}
+
+impl UnknownKeys {
+    pub fn on_fetched(&mut self, started_at: Tick) {
+        self.fetched_at = self.fetched_at.max(Some(started_at));
+    }
+
+    /// Notes a key that is not in the key set. Returns whether the set has been fetched since a token first referred to that key.
+    pub fn is_unpublished(&mut self, key_id: Option<&str>, now: Tick) -> bool {
+        let hash = Sha256::digest(key_id.unwrap_or_default().as_bytes()).to_vec();
+        if self.first_seen.len() >= MAX_UNKNOWN_KEYS && !self.first_seen.contains_key(&hash) {
+            // A forgotten key only waits for one more fetch.
+            self.first_seen.pop_first();
+        }
+        Some(*self.first_seen.entry(hash).or_insert(now)) <= self.fetched_at
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -77,5 +108,19 @@ mod tests {
         assert_eq!(schedule.wait_ms(Tick(now), true), MIN_REFRESH_INTERVAL_MS);
         schedule.on_answer(Tick(now), false);
         assert_eq!(schedule.wait_ms(Tick(now), false), 100);
+    }
+
+    #[test]
+    fn only_a_later_fetch_shows_that_a_key_is_unpublished() {
+        let mut unknown = UnknownKeys::default();
+        assert!(!unknown.is_unpublished(Some("a"), Tick(10)));
+        unknown.on_fetched(Tick(9));
+        assert!(!unknown.is_unpublished(Some("a"), Tick(20)));
+        unknown.on_fetched(Tick(21));
+        assert!(unknown.is_unpublished(Some("a"), Tick(30)));
+        for id in 0..2 * MAX_UNKNOWN_KEYS {
+            assert!(!unknown.is_unpublished(Some(&id.to_string()), Tick(30)));
+        }
+        assert_eq!(unknown.first_seen.len(), MAX_UNKNOWN_KEYS);
     }
 }

@@ -7,6 +7,11 @@ use crate::user_groups::UserGroups;
 pub trait Bearers {
     fn check(&self, token: &str) -> Result<Bearer, Refused>;
 
+    /// Whether the token can be neither accepted nor rejected until its key has been fetched.
+    fn awaits_key(&self, _token: &str) -> bool {
+        false
+    }
+
     /// The user that a token names, whether or not the token is valid. For logging.
     fn claimed(&self, _token: &str) -> Option<String> {
         None

@@ -89,6 +89,10 @@ const NO_SERVER: Refusal = Refusal::quiet("the peer is not a node of this cluste
 pub const SHOWS_OLD_KEY: Refusal = Refusal::quiet(
     "the peer authenticated with the shared key of earlier releases, which is not accepted once both nodes have per-node keys",
 );
+/// The token may be valid, so the client must be able to retry.
+pub const AWAITS_KEY: Refusal = Refusal::quiet(
+    "the token's verification key has not been fetched from the identity provider yet; the client can retry",
+);
 
 impl Refusal {
     const fn quiet(reason: &'static str) -> Self {
@@ -242,6 +246,9 @@ impl Login {
                     "OAUTHBEARER is not configured on this listener",
                 ))?;
                 self.claimed = bearers.claimed(response.token);
+                if bearers.awaits_key(response.token) {
+                    return Err(AWAITS_KEY);
+                }
                 match check_bearer(bearers, response.token) {
                     Ok(is) => {
                         check_acts_for(&response.acts_for, is.principal.name())?;

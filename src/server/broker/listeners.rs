@@ -356,6 +356,7 @@ impl Service for ClientListeners {
             shutdown.clone(),
         );
         tokio::spawn(supervisor.until_shutdown("certificates", refresh));
+        security::wait_for_first_keys(self.secured(), &self.readiness, shutdown.clone());
         let listening = listeners.run(Arc::clone(&self.readiness), changed, shutdown);
         let task = tokio::spawn(supervisor.until_shutdown("listeners", listening));
         // The supervisor has reported a panic.

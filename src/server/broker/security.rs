@@ -27,6 +27,7 @@ use dohle_net::listener_security::{self, ListenerSecurity, ListenerSecurityError
 use dohle_net::oauth_keys::Authority;
 use dohle_net::single_sign_on;
 use dohle_node::Node;
+use dohle_node::monitoring::readiness::Readiness;
 use dohle_security::{certificate, first_users};
 
 /// How often to check whether all nodes have been upgraded.
@@ -35,6 +36,8 @@ const RELEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum interval between refreshes of token signing keys.
 const SOON: Duration = Duration::from_millis(10);
+/// How often a starting broker checks whether its token verification keys have arrived.
+const FIRST_KEYS_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A certificate that expires within this time causes a daily warning.
 const EXPIRES_SOON: Duration = Duration::from_secs(14 * 24 * 3600);
 const WARN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -289,10 +292,48 @@ impl Authorities {
     }
 }
 
+/// The validator of a listener that accepts signed OAUTHBEARER tokens.
+fn authority(security: &ListenerSecurity) -> Option<&Authority> {
+    let bearers = security.sasl.as_ref()?.bearers.as_deref();
+    bearers.filter(|bearers| !bearers.is_unsecured())
+}
+
+/// Keeps a starting broker unready until its JWKS endpoints have responded, so that a rolling restart stops during a provider's outage.
+/// A listener that is added later does not count, because all brokers could become unready at once.
+pub(crate) fn wait_for_first_keys(
+    listeners: &Arc<ArcSwap<Secured>>,
+    readiness: &Arc<Readiness>,
+    mut shutdown: watch::Receiver<bool>,
+) {
+    let listeners = Arc::clone(listeners);
+    let is_waiting = move || {
+        let secured = listeners.load_full();
+        let mut authorities = secured
+            .iter()
+            .filter_map(|(_, security)| authority(security));
+        authorities.any(Authority::awaits_first_keys)
+    };
+    if !is_waiting() {
+        return;
+    }
+    readiness.wait_for_token_keys(true);
+    let (supervisor, readiness) = (readiness.supervisor(), Arc::clone(readiness));
+    let wait = async move {
+        while is_waiting() {
+            tokio::select! {
+                () = tokio::time::sleep(FIRST_KEYS_CHECK_INTERVAL) => {}
+                _ = shutdown.changed() => return,
+            }
+        }
+        readiness.wait_for_token_keys(false);
+    };
+    tokio::spawn(supervisor.until_done("first-oauth-keys", wait));
+}
+
 async fn keep_keys(listener: String, authority: Weak<Authority>) {
     let mut warned = WarningTimes::default();
     while let Some(bearers) = authority.upgrade() {
-        let name = listener.clone();
+        let (name, requested) = (listener.clone(), bearers.refresh_requested());
         let refresh = spawn_blocking(move || {
             refresh_keys(&name, &bearers, &mut warned);
             (warned, bearers.wait())
@@ -304,7 +345,10 @@ async fn keep_keys(listener: String, authority: Weak<Authority>) {
             Err(Err(_)) => return,
         };
         warned = until_now;
-        tokio::time::sleep(wait.clamp(SOON, REFRESH_INTERVAL)).await;
+        tokio::select! {
+            () = tokio::time::sleep(wait.clamp(SOON, REFRESH_INTERVAL)) => {}
+            () = requested.notified() => {}
+        }
     }
 }
 
@@ -324,7 +368,7 @@ fn refresh_keys(listener: &str, bearers: &Authority, warned: &mut WarningTimes) 
             dohle_base::error!(%listener, %error, "cannot fetch OAUTHBEARER verification keys; keeping the previous keys");
         }
         Err(error) => {
-            dohle_base::error!(%listener, %error, "cannot fetch OAUTHBEARER verification keys; all tokens will be rejected");
+            dohle_base::error!(%listener, %error, "cannot fetch OAUTHBEARER verification keys; no client can log in with a token");
         }
     }
 }
@@ -338,7 +382,7 @@ fn expiry(tls: &Tls) -> i64 {
     certificate::parse(&tls.own()).map_or(0, |own| own.validity().not_after.timestamp())
 }
 
-/// Reports the expiry times of certificates.
+/// Reports the expiry times of certificates, and the state of the token verification keys.
 pub(crate) struct Certificates {
     pub(crate) listeners: Arc<ArcSwap<Secured>>,
     /// Set when the node starts its peer connections, if they use TLS.
@@ -354,6 +398,10 @@ impl Collect for Certificates {
             if let Some((tls, _)) = &security.tls {
                 let ends = tls.expires() as f64;
                 samples.push(table::CERTIFICATE_ENDS, &[listener], ends);
+            }
+            if let Some(authority) = authority(security) {
+                let is_current = f64::from(u8::from(authority.has_current_keys()));
+                samples.push(table::OAUTH_KEYS_CURRENT, &[listener], is_current);
             }
         }
     }

@@ -47,6 +47,7 @@ use dohle_log::ZAB_DIR;
 use dohle_node::hooks::Hooks;
 use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::http_login::Shown;
+use dohle_security::oauth::Bearers as _;
 use dohle_security::sasl::check_bearer;
 use dohle_security::{Credential, Operation, Principal, ResourceType, is_same};
 pub use policy::{LoginOptions, remember_users, upgrade_note};
@@ -242,13 +243,20 @@ impl Access {
     }
 
     /// The user of an OAuth token that a listener accepts. Unsigned tokens are never accepted here.
-    fn oauth_user(&self, token: &str) -> Option<Principal> {
-        let listeners = self.listeners()?;
-        let identity = logins(&listeners)
+    fn oauth_user(&self, token: &str) -> Result<Principal, Refused> {
+        let listeners = self.listeners().ok_or(Refused::WrongToken)?;
+        let authorities = logins(&listeners)
             .filter_map(|sasl| sasl.bearers.as_deref())
-            .filter(|authority| !authority.is_unsecured())
-            .find_map(|authority| check_bearer(authority, token).ok())?;
-        Some(identity.principal)
+            .filter(|authority| !authority.is_unsecured());
+        let mut refused = Refused::WrongToken;
+        for authority in authorities {
+            if authority.awaits_key(token) {
+                refused = Refused::TooSoon;
+            } else if let Ok(identity) = check_bearer(authority, token) {
+                return Ok(identity.principal);
+            }
+        }
+        Err(refused)
     }
 
     /// `None` if the request has no certificate, or if certificates are only a second factor.
@@ -349,7 +357,7 @@ impl Access {
             Shown::Basic { .. } => return Err(Refused::InTheClear),
             // Do not prompt for a password: the client would send it before learning that this is unsafe.
             _ if !takes_logins => return Err(Refused::NeedsToken),
-            Shown::Bearer(token) => return self.oauth_user(&token).ok_or(Refused::WrongToken),
+            Shown::Bearer(token) => return self.oauth_user(&token),
             Shown::Nothing => return Err(Refused::ShowsNothing),
         };
         let known = self.users.get().ok_or(Refused::TooSoon)?;

@@ -34,7 +34,9 @@ use dohle_security::jaas::PlainUsers;
 use dohle_security::kerberos::INITIAL_TOKEN_TAG;
 use dohle_security::oauth::Bearers;
 use dohle_security::peer_login::{End, KnownKeys};
-use dohle_security::sasl::{Accounts, Identity, Mechanism, Refusal, SHOWS_OLD_KEY, Step};
+use dohle_security::sasl::{
+    AWAITS_KEY, Accounts, Identity, Mechanism, Refusal, SHOWS_OLD_KEY, Step,
+};
 use dohle_security::scram::{ScramCredential, ScramMechanism};
 use dohle_security::{Principal, peer_login};
 
@@ -508,7 +510,7 @@ impl Login {
                 }
             }
             // Clients treat an authentication error as fatal, but reconnect after a closed connection.
-            Err(refusal) if self.failed_transiently() => {
+            Err(refusal) if refusal == AWAITS_KEY || self.failed_transiently() => {
                 return Err(self.login_failure(refusal.why));
             }
             Err(refusal) => {

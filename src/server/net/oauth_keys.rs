@@ -3,6 +3,8 @@
 //!
 //! As in Kafka, changes to the file take effect: a removed key is no longer trusted, and deleting the file revokes all keys. If the
 //! file is unreadable or partially written, or the JWKS endpoint does not respond, the previous keys stay in use.
+//!
+//! Clients treat a rejection as fatal. A token with an unknown key is therefore rejected only after the endpoint has been asked for that key.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -12,13 +14,14 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use dohle_base::config::{BrokerOptions, TokenJudge};
 use dohle_base::url_credentials;
 use dohle_host::{monotonic_clock, wall_clock};
 use dohle_http_client::{ClientTls, HttpClient, is_http_url};
 use dohle_security::jwt::{Bearer, KeySet, Refused, Rules, Token};
-use dohle_security::key_schedule::KeySchedule;
+use dohle_security::key_schedule::{KeySchedule, UnknownKeys};
 use dohle_security::oauth::Bearers;
 use dohle_security::oidc::{LoginError, Verifier, is_console_token};
 use dohle_security::user_groups::{GroupClaim, UserGroups};
@@ -55,6 +58,10 @@ pub struct Authority {
     keys: ArcSwapOption<KeySet>,
     /// A token referred to an unknown key.
     lacks_key: AtomicBool,
+    refresh_requested: Arc<Notify>,
+    unknown_keys: Mutex<UnknownKeys>,
+    /// The last attempt to load the keys failed.
+    is_failing: AtomicBool,
     schedule: Mutex<KeySchedule>,
 }
 
@@ -110,6 +117,9 @@ impl Authority {
             tls: tls.unwrap_or_else(|| ClientTls::of_node(options)),
             keys: ArcSwapOption::empty(),
             lacks_key: AtomicBool::new(false),
+            refresh_requested: Arc::default(),
+            unknown_keys: Mutex::default(),
+            is_failing: AtomicBool::new(false),
             schedule: Mutex::new(KeySchedule::new(
                 ms(options.sasl_oauthbearer_jwks_endpoint_refresh_ms),
                 ms(options.sasl_oauthbearer_jwks_endpoint_retry_backoff_ms),
@@ -147,13 +157,22 @@ impl Authority {
 
     /// Whether the token's key is missing. If it is, the next refresh becomes due early.
     pub(crate) fn note_unknown_key(&self, token: &str) -> bool {
-        let Ok(token) = Token::parse(token) else {
-            return false;
-        };
+        Token::parse(token).is_ok_and(|token| self.request_key(&token))
+    }
+
+    /// Requests an early refresh if the token's key is missing, and returns whether it is missing.
+    fn request_key(&self, token: &Token<'_>) -> bool {
         let keys = self.keys.load();
         let is_unknown = !keys.as_deref().is_some_and(|keys| keys.has(token.key_id()));
-        self.lacks_key.fetch_or(is_unknown, Ordering::Relaxed);
+        if is_unknown && !self.lacks_key.swap(true, Ordering::Relaxed) {
+            self.refresh_requested.notify_one();
+        }
         is_unknown
+    }
+
+    /// Notified when the next `refresh` may be due earlier than `wait` has returned.
+    pub fn refresh_requested(&self) -> Arc<Notify> {
+        Arc::clone(&self.refresh_requested)
     }
 
     /// Runs `verify` with the current keys, for the ID tokens of the client `client_id`.
@@ -193,13 +212,28 @@ impl Authority {
         self.keys.load().as_ref().is_some_and(|keys| keys.has(None))
     }
 
+    /// Whether the JWKS endpoint has never returned a key set.
+    pub fn awaits_first_keys(&self) -> bool {
+        matches!(self.source, Source::Url(_)) && self.keys.load().is_none()
+    }
+
+    /// Whether a key is loaded, and the last attempt to load the keys succeeded.
+    pub fn has_current_keys(&self) -> bool {
+        self.has_key() && !self.is_failing.load(Ordering::Relaxed)
+    }
+
     /// Reloads the keys if that is due, and returns whether they changed. Blocks.
     pub fn refresh(&self) -> Result<bool, String> {
         if !self.wait().is_zero() && !self.source.has_changed() {
             return Ok(false);
         }
         self.lacks_key.store(false, Ordering::Relaxed);
+        let started_at = monotonic_clock();
         let fetched = self.fetch_now();
+        self.is_failing.store(fetched.is_err(), Ordering::Relaxed);
+        if fetched.is_ok() {
+            self.unknown_keys.lock().on_fetched(started_at);
+        }
         self.schedule
             .lock()
             .on_answer(monotonic_clock(), fetched.is_ok());
@@ -267,14 +301,25 @@ impl Bearers for Authority {
         }
         let keys = self.keys.load();
         if !self.is_unsecured() {
-            let keys = keys
-                .as_deref()
-                .ok_or("the token verification keys have not been loaded yet")?;
-            if !keys.has(token.key_id()) {
-                self.lacks_key.store(true, Ordering::Relaxed);
+            if keys.is_none() {
+                return Err("the token verification keys have not been loaded yet");
             }
+            self.request_key(&token);
         }
         token.check(keys.as_deref(), &self.rules, wall_clock().0)
+    }
+
+    fn awaits_key(&self, token: &str) -> bool {
+        let (Source::Url(_), Ok(token)) = (&self.source, Token::parse(token)) else {
+            return false;
+        };
+        if !token.is_plausible(&self.rules, wall_clock().0) {
+            return false;
+        }
+        // Lock before reading the keys, so that they are at least as new as the last recorded fetch.
+        let mut unknown_keys = self.unknown_keys.lock();
+        let now = monotonic_clock();
+        self.request_key(&token) && !unknown_keys.is_unpublished(token.key_id(), now)
     }
 
     fn groups(&self, token: &str) -> Result<UserGroups, Refused> {

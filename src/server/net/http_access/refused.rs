@@ -33,7 +33,9 @@ impl Refused {
             }
             Self::InTheClear => "the password was sent over the network without TLS",
             Self::MayNot => "this user is not authorized to alter the cluster",
-            Self::TooSoon => "this node has not joined the cluster yet",
+            Self::TooSoon => {
+                "this node has not joined the cluster yet, or has not fetched the OAuth token's key"
+            }
         }
     }
 
@@ -74,7 +76,7 @@ impl Refused {
             ),
             Self::TooSoon => (
                 StatusCode::SERVICE_UNAVAILABLE,
-                "cannot log in until this node has joined the cluster\n",
+                "cannot log in until this node has joined the cluster and, for an OAuth token, has fetched its key\n",
             ),
         };
         (status, message).into_response()

@@ -35,6 +35,7 @@ pub struct Readiness {
     lacks_topics: AtomicBool,
     lacks_capacity: AtomicBool,
     lacks_listener: AtomicBool,
+    lacks_token_keys: AtomicBool,
     pub recovery: Arc<RecoveryProgress>,
     partitions: OnceLock<Weak<Partitions>>,
     metadata: OnceLock<MetadataHandle>,
@@ -75,6 +76,11 @@ impl Readiness {
         self.lacks_listener.store(is_waiting, Ordering::Release);
     }
 
+    /// Sets whether a listener has had no OAUTHBEARER verification keys since the start.
+    pub fn wait_for_token_keys(&self, is_waiting: bool) {
+        self.lacks_token_keys.store(is_waiting, Ordering::Release);
+    }
+
     /// Adds the state of the log directories to the report.
     pub fn show_log_dirs(&self, partitions: &Arc<Partitions>) {
         // A node has the same partition table for its whole lifetime.
@@ -100,6 +106,7 @@ impl Readiness {
             READY if self.lacks_listener.load(Ordering::Acquire) => "without a listener",
             READY if self.has_degraded_disk() => "stalled disk",
             READY if self.lacks_topics.load(Ordering::Acquire) => "waiting for declared topics",
+            READY if self.lacks_token_keys.load(Ordering::Acquire) => "waiting for OAuth keys",
             status => status,
         }
     }
