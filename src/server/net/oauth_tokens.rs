@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,10 +13,10 @@ use serde_json::Value;
 
 use dohle_base::cold::CollectMap;
 use dohle_base::config::{BrokerOptions, LoginModule};
-use dohle_client::connection::Connection;
+use dohle_client::connection::{Connection, ConnectionError};
 use dohle_client::{ClientOptions, Enter, Entering, InvalidOption, Login, LoginError};
 use dohle_host::task::spawn_blocking;
-use dohle_http_client::{ClientTls, HttpClient, has_scheme, is_http_url};
+use dohle_http_client::{ClientTls, HttpClient, HttpError, has_scheme, is_http_url};
 use dohle_security::http_login;
 
 const URL: &str = "sasl.oauthbearer.token.endpoint.url";
@@ -73,6 +74,16 @@ struct CachedToken {
     token: String,
     requested_at: Instant,
     refresh_after: Duration,
+    lifetime: Duration,
+}
+
+/// Callers retry an I/O error, but not a refusal.
+fn fetch_error(reason: impl fmt::Display, is_transient: bool) -> LoginError {
+    let message = format!("cannot fetch a token from {URL}: {reason}");
+    match is_transient {
+        true => ConnectionError::Io(io::Error::other(message)).into(),
+        false => LoginError::Refused(message),
+    }
 }
 
 impl TokenEndpoint {
@@ -127,31 +138,43 @@ impl TokenEndpoint {
         })
     }
 
-    /// Blocks while it fetches a new token.
-    fn token(&self, now: Instant) -> Result<String, String> {
+    /// Blocks while it fetches a new token. If that fails, the previous token is used until it expires.
+    fn token(&self, now: Instant) -> Result<String, LoginError> {
         if let Some(cached) = &*self.cached.lock()
             && now.saturating_duration_since(cached.requested_at) < cached.refresh_after
         {
             return Ok(cached.token.clone());
         }
-        let fetched = self.fetch();
-        let (token, lifetime) =
-            fetched.map_err(|reason| format!("cannot fetch a token from {URL}: {reason}"))?;
+        let started = Instant::now();
+        let (token, lifetime) = match self.fetch() {
+            Ok(fetched) => fetched,
+            Err(error) => return self.unexpired_token(now + started.elapsed()).ok_or(error),
+        };
         *self.cached.lock() = Some(CachedToken {
             token: token.clone(),
             requested_at: now,
             // Kafka's default for `sasl.login.refresh.window.factor`.
             refresh_after: lifetime / 5 * 4,
+            lifetime,
         });
         Ok(token)
     }
 
-    fn fetch(&self) -> Result<(String, Duration), String> {
+    /// Postpones the next fetch by half of the remaining lifetime, so that an endpoint that hangs does not delay every login.
+    fn unexpired_token(&self, now: Instant) -> Option<String> {
+        let mut guard = self.cached.lock();
+        let cached = guard.as_mut()?;
+        let age = now.saturating_duration_since(cached.requested_at);
+        cached.refresh_after = age + cached.lifetime.checked_sub(age)? / 2;
+        Some(cached.token.clone())
+    }
+
+    fn fetch(&self) -> Result<(String, Duration), LoginError> {
         let mut form = vec![("grant_type", "client_credentials")];
         form.extend(self.scope.as_deref().map(|scope| ("scope", scope)));
         let response = HttpClient::new(&self.url, &self.tls, REQUEST_TIMEOUT)
             .and_then(|client| client.post_form(&form, Some(&self.authorization)))
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| fetch_error(&error, matches!(error, HttpError::Unreachable(_))))?;
         let body: Value = serde_json::from_str(&response.body).unwrap_or_default();
         let text = |field: &str| {
             let text = body.get(field)?.as_str()?.trim();
@@ -159,10 +182,14 @@ impl TokenEndpoint {
         };
         if !matches!(response.status, 200 | 201) {
             let code = text("error").map_or(String::new(), |code| format!(", error {code:?}"));
-            return Err(format!("HTTP status {}{code}", response.status));
+            let reason = format!("HTTP status {}{code}", response.status);
+            return Err(fetch_error(
+                reason,
+                matches!(response.status, 408 | 429 | 500..600),
+            ));
         }
         let token = text("access_token").or_else(|| text("id_token"));
-        let token = token.ok_or("the response has no access_token")?;
+        let token = token.ok_or_else(|| fetch_error("the response has no access_token", false))?;
         let seconds = body.get("expires_in").and_then(Value::as_u64);
         let lifetime = Duration::from_secs(seconds.unwrap_or(DEFAULT_LIFETIME_SECONDS));
         Ok((token.to_owned(), lifetime))
@@ -183,8 +210,7 @@ impl Enter for TokenLogin {
         Box::pin(async move {
             let endpoint = Arc::clone(&self.0);
             let token = spawn_blocking(move || endpoint.token(Instant::now())).await;
-            let token = token.unwrap_or_else(|error| Err(error.to_string()));
-            let token = token.map_err(LoginError::Refused)?;
+            let token = token.unwrap_or_else(|error| Err(fetch_error(error, false)))?;
             let outcome = Login::with_token(connection, &token, &self.0.extensions).await;
             if matches!(outcome, Err(LoginError::Refused(_))) {
                 // Discard the cached token, because the provider may have rotated its keys.
@@ -215,9 +241,11 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_reused_for_most_of_its_lifetime() {
+    fn a_token_is_reused_until_a_refresh_succeeds_or_it_expires() {
         let responses = [
-            "200 OK\r\n\r\n{\"access_token\":\"first\",\"expires_in\":100}",
+            "200 OK\r\n\r\n{\"access_token\":\"first\",\"expires_in\":1000}",
+            "503 Service Unavailable\r\n\r\n",
+            "503 Service Unavailable\r\n\r\n",
             "401 Unauthorized\r\n\r\n{\"error\":\"invalid_client\"}",
             "200 OK\r\n\r\n{}",
             "200 OK\r\n\r\n{\"id_token\":\"second\"}",
@@ -227,13 +255,20 @@ mod tests {
         let start = Instant::now();
         for (seconds, expected) in [
             (0, "first"),
-            (79, "first"),
-            (80, "HTTP status 401, error \"invalid_client\""),
-            (80, "the response has no access_token"),
-            (80, "second"),
+            (799, "first"),
+            // The refresh fails, and is postponed.
+            (800, "first"),
+            (899, "first"),
+            (1001, "HTTP status 503 (retriable)"),
+            (1001, "HTTP status 401, error \"invalid_client\""),
+            (1001, "the response has no access_token"),
+            (1001, "second"),
         ] {
             let token = endpoint.token(start + Duration::from_secs(seconds));
-            let outcome = token.unwrap_or_else(|error| error);
+            let outcome = token.unwrap_or_else(|error| match error {
+                LoginError::Connection(error) => format!("{error} (retriable)"),
+                LoginError::Refused(reason) => reason,
+            });
             assert!(outcome.ends_with(expected), "{seconds}: {outcome}");
         }
     }
