@@ -17,6 +17,7 @@ use dohle_controller::command::Command;
 use dohle_controller::security_changes::SecurityCommand;
 use dohle_security::acl::{Acl, Permission};
 use dohle_security::http_login::basic;
+use dohle_security::oidc::with_query;
 use dohle_security::{Operation, ResourceType};
 use dohle_testkit::kafka::Connection;
 use dohle_testkit::wait;
@@ -82,6 +83,7 @@ impl MockProvider {
             "issuer": issuer,
             "authorization_endpoint": format!("{issuer}/authorize"),
             "token_endpoint": format!("{issuer}/token"),
+            "end_session_endpoint": format!("{issuer}/logout"),
         });
         let is_up = Arc::new(AtomicBool::new(true));
         let is_serving = Arc::clone(&is_up);
@@ -227,7 +229,7 @@ async fn a_session_has_the_users_acls_on_every_broker_until_logout() {
     let provider = MockProvider::start().await;
     let broker = provider.start_broker(&[]).await;
     add_acl(&broker, "User:alice", "orders", Permission::Allow).await;
-    let large = json!({"padding": "x".repeat(5000)});
+    let large = json!({"padding": "x".repeat(4000)});
     let callback = provider.authorize(&broker, "/console/topics", large).await;
     let (status, response) = callback.send(&broker).await;
     assert_eq!(status, 303, "{response}");
@@ -275,6 +277,16 @@ async fn a_session_has_the_users_acls_on_every_broker_until_logout() {
         response.contains("dohle_session0=; Max-Age=0;"),
         "{response}"
     );
+    let link = with_query(
+        "/console/logout/provider",
+        &[("id_token_hint", callback.id_token.as_str())],
+    );
+    assert!(response.contains(&link), "{response}");
+    let (_, response) = ask(&broker, &format!("GET {link}"), "", "").await;
+    let locations = header_values(&response, "location");
+    let sent = parameters(locations[0].split_once('?').unwrap().1);
+    assert_eq!(sent["id_token_hint"], callback.id_token);
+    assert_eq!(sent["logout_uri"], "http://localhost/console");
     let (status, response) = ask(&broker, "GET /topics", &session, "").await;
     assert_eq!(status, 401);
     assert!(header_values(&response, "www-authenticate").is_empty());

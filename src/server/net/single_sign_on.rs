@@ -301,11 +301,15 @@ impl SingleSignOn {
     }
 
     /// `None` if the provider has no logout page.
-    pub async fn provider_logout_url(&self) -> Result<Option<String>, LoginError> {
-        Ok(self
-            .provider()
-            .await?
-            .logout_url(&self.registration.client_id))
+    pub async fn provider_logout_url(
+        &self,
+        headers: &HeaderMap,
+        id_token: Option<&str>,
+    ) -> Result<Option<String>, LoginError> {
+        let provider = self.provider().await?;
+        let callback = self.redirect_uri(headers).unwrap_or_default();
+        let console_url = callback.strip_suffix("/login/callback");
+        Ok(provider.logout_url(&self.registration.client_id, id_token, console_url))
     }
 
     fn verify(&self, session: &Session) -> Result<SessionUser, LoginError> {

@@ -97,9 +97,18 @@ impl Provider {
         with_query(&self.authorization_endpoint, &parameters)
     }
 
-    pub fn logout_url(&self, client_id: &str) -> Option<String> {
+    /// Okta requires `id_token_hint`. Amazon Cognito requires `logout_uri`, which is not a standard parameter.
+    pub fn logout_url(
+        &self,
+        client_id: &str,
+        id_token: Option<&str>,
+        console_url: Option<&str>,
+    ) -> Option<String> {
         let url = self.end_session_endpoint.as_deref()?;
-        Some(with_query(url, &[("client_id", client_id)]))
+        let mut parameters = vec![("client_id", client_id)];
+        parameters.extend(id_token.map(|token| ("id_token_hint", token)));
+        parameters.extend(console_url.map(|url| ("logout_uri", url)));
+        Some(with_query(url, &parameters))
     }
 
     /// `callback` is the query with which the provider redirected the browser back. `attempt` must be the attempt that matches its `state` parameter.

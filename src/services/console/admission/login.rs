@@ -23,6 +23,10 @@ const LOGIN: &str = "/console/login";
 const PASSWORD_LOGIN: &str = "/console/login/password";
 /// The name of single sign-on in the audit log.
 const MECHANISM: &str = "oidc";
+const PROVIDER_LOGOUT: &str = "/console/logout/provider";
+const ID_TOKEN_HINT: &str = "id_token_hint";
+/// Proxies commonly reject URLs above 8 kB.
+const MAX_HINT_BYTES: usize = 7000;
 
 type Parameters = Query<BTreeMap<String, String>>;
 
@@ -153,10 +157,17 @@ async fn log_out(State(state): State<ConsoleState>, headers: HeaderMap) -> Respo
     let Some(sign_on) = SingleSignOn::of(&state.access) else {
         return disabled();
     };
+    // The link carries the ID token, because this response deletes the cookies. Without the session's secret, the token is not a credential.
+    let link = match sign_on.cookies(&headers).session() {
+        Some(session) if session.id_token().len() <= MAX_HINT_BYTES => {
+            with_query(PROVIDER_LOGOUT, &[(ID_TOKEN_HINT, session.id_token())])
+        }
+        _ => PROVIDER_LOGOUT.to_owned(),
+    };
     let body = html! {
         p {
             "You are logged out of the console. On a shared computer, also "
-            a href="/console/logout/provider" { "log out of your identity provider" } "."
+            a href=(link) { "log out of your identity provider" } "."
         }
         (links("/console", sign_on.has_password_mechanism()))
     };
@@ -166,11 +177,16 @@ async fn log_out(State(state): State<ConsoleState>, headers: HeaderMap) -> Respo
     )
 }
 
-async fn log_out_of_provider(State(state): State<ConsoleState>) -> Response {
+async fn log_out_of_provider(
+    State(state): State<ConsoleState>,
+    Query(query): Parameters,
+    headers: HeaderMap,
+) -> Response {
     let Some(sign_on) = SingleSignOn::of(&state.access) else {
         return disabled();
     };
-    let (status, message) = match sign_on.provider_logout_url().await {
+    let id_token = query.get(ID_TOKEN_HINT).map(String::as_str);
+    let (status, message) = match sign_on.provider_logout_url(&headers, id_token).await {
         Ok(Some(url)) => return redirect(url, Vec::new()),
         Ok(None) => (
             StatusCode::NOT_FOUND,
