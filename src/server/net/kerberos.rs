@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::listener_security::ListenerSecurityError;
 use dohle_base::config::{BrokerConfig, LoginModule};
-use dohle_client::kerberos::files::{Krb5Conf, SYSTEM_KRB5_CONF, read_file};
+use dohle_client::kerberos::files::{Krb5Conf, SYSTEM_KRB5_CONF, keytab_path, read_file};
 use dohle_host::wall_clock;
 use dohle_security::kerberos::{
     Acceptor, Failure, Inputs, MECHANISM, Random, ReplayCache, Service, ServiceSettings,
@@ -175,7 +175,7 @@ impl Options {
             })
         };
         let keytab = required("keyTab", "/path/to/kafka.keytab")?;
-        let keytab = PathBuf::from(keytab.strip_prefix("FILE:").unwrap_or(keytab));
+        let keytab = keytab_path(keytab);
         let principal = required("principal", "kafka/HOST@REALM")?.clone();
         let service_name = match (
             module.options.get("serviceName"),

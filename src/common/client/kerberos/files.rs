@@ -121,12 +121,20 @@ impl Krb5Conf {
             .unwrap_or("/tmp/krb5cc_%{uid}");
         let name = name.replace("%{uid}", &rustix::process::getuid().as_raw().to_string());
         match name.split_once(':') {
-            Some(("FILE", path)) => Ok(path.into()),
+            Some((kind, path)) if kind.eq_ignore_ascii_case("FILE") => Ok(path.into()),
             Some((kind, _)) if !kind.contains('/') => Err(format!(
                 "the ticket cache {name} is not a file; set KRB5CCNAME=FILE:PATH and run kinit again"
             )),
             _ => Ok(name.into()),
         }
+    }
+}
+
+/// Removes the prefix `FILE:`, whose case Java ignores.
+pub fn keytab_path(name: &str) -> PathBuf {
+    match name.split_once(':') {
+        Some((kind, path)) if kind.eq_ignore_ascii_case("FILE") => path.into(),
+        _ => name.into(),
     }
 }
 
@@ -192,5 +200,12 @@ mod tests {
     fn a_missing_kdc_names_the_file() {
         let conf = Krb5Conf::read(&["/dev/null".into()]).unwrap();
         assert!(conf.kdcs("A").unwrap_err().starts_with("/dev/null lists"));
+    }
+
+    #[test]
+    fn a_keytab_may_be_named_by_a_file_url() {
+        for name in ["/a:b", "FILE:/a:b", "file:/a:b", "file:///a:b"] {
+            assert_eq!(keytab_path(name), Path::new("/a:b"), "{name}");
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::env;
 use std::path::PathBuf;
 
 use super::KerberosLogin;
-use super::files::{SYSTEM_KRB5_CONF, read_regular};
+use super::files::{SYSTEM_KRB5_CONF, keytab_path, read_regular};
 use crate::options::{InvalidOption, invalid};
 use dohle_base::config::{LoginModule, jaas_file};
 
@@ -62,7 +62,7 @@ impl KerberosOptions {
         let uses_keytab = of_module("useKeyTab").map(|value| value.eq_ignore_ascii_case("true"));
         let keytab = of_module("keyTab").filter(|_| uses_keytab != Some(false));
         let source = match keytab.or_else(|| self.get("sasl.kerberos.keytab")) {
-            Some(path) => Source::Keytab(path.trim_start_matches("FILE:").into()),
+            Some(path) => Source::Keytab(keytab_path(&path)),
             None if uses_keytab == Some(true) => {
                 return Err(invalid(origin, "useKeyTab=true requires keyTab=\"PATH\""));
             }
