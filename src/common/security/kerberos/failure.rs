@@ -14,6 +14,7 @@ pub enum Cause {
     NotYetValid,
     Expired,
     Replay,
+    ClockSetBack,
     ReplayCacheFull,
     NoUserName,
     WrongChecksum,
@@ -35,6 +36,9 @@ impl Cause {
             Self::NotYetValid => "the Kerberos ticket is not yet valid",
             Self::Expired => "the Kerberos ticket has expired",
             Self::Replay => "the Kerberos request is a replay",
+            Self::ClockSetBack => {
+                "the broker's clock was set back, so the Kerberos request may be a replay"
+            }
             Self::ReplayCacheFull => "the Kerberos replay cache is full",
             Self::NoUserName => "the Kerberos principal maps to no user name",
             Self::WrongChecksum => "the GSSAPI wrap token failed its integrity check",
@@ -48,7 +52,7 @@ impl Cause {
     pub fn is_transient(self) -> bool {
         matches!(
             self,
-            Self::Replay | Self::ReplayCacheFull | Self::NotYetValid
+            Self::Replay | Self::ClockSetBack | Self::ReplayCacheFull | Self::NotYetValid
         )
     }
 
