@@ -174,7 +174,7 @@ tests:
         alertname: CertificateEndsSoon
         exp_alerts:
           - exp_labels: {severity: ticket, listener: "SSL", instance: "kafka-1:9404"}
-            exp_annotations: {summary: "The certificate of SSL on kafka-1:9404 expires within two weeks"}
+            exp_annotations: {summary: "The certificate of SSL on kafka-1:9404, or one of its CAs, expires within two weeks"}
   - name: OAuthKeysUnavailable
     interval: 1m
     input_series:

@@ -129,7 +129,7 @@ groups:
       - alert: CertificateEndsSoon
         expr: dohle_certificate_end_time_seconds - time() < 14 * 86400
         labels: {severity: ticket}
-        annotations: {summary: "The certificate of {{ $labels.listener }} on {{ $labels.instance }} expires within two weeks"}
+        annotations: {summary: "The certificate of {{ $labels.listener }} on {{ $labels.instance }}, or one of its CAs, expires within two weeks"}
       - alert: OAuthKeysUnavailable
         expr: dohle_oauth_keys_current == 0
         for: 5m

@@ -67,3 +67,97 @@ pub fn is_authority(certificate: &X509Certificate<'_>) -> bool {
     let may_sign = usage.is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()));
     certificate.is_ca() && may_sign
 }
+
+/// When a CA expires.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CaExpiry {
+    /// Seconds since 1970.
+    pub not_after: i64,
+    pub subject: String,
+}
+
+/// The CA that expires first on the path from the first certificate of `chain` to its root. Of several certificates for one CA, the one that
+/// expires last counts. A root counts only if it is in `trusted`, because peers use their own copy.
+pub fn first_ca_expiry(
+    chain: &[CertificateDer<'_>],
+    trusted: &[CertificateDer<'_>],
+) -> Option<CaExpiry> {
+    // Cross-signed CAs can form a cycle.
+    const MAX_PATH_LENGTH: usize = 10;
+    let (own, above) = chain.split_first()?;
+    let own = parse(own)?;
+    let mut cas: Vec<_> = above.iter().filter_map(parse).collect();
+    cas.retain(|ca| ca.subject() != ca.issuer());
+    cas.extend(trusted.iter().filter_map(parse));
+    let (mut below, mut path) = (&own, Vec::new());
+    while below.subject() != below.issuer() && path.len() < MAX_PATH_LENGTH {
+        let issuers = cas.iter().filter(|ca| has_issued(ca, below));
+        let Some(issuer) = issuers.max_by_key(|ca| ca.validity().not_after.timestamp()) else {
+            break;
+        };
+        path.push(CaExpiry {
+            not_after: issuer.validity().not_after.timestamp(),
+            subject: issuer.subject().to_string(),
+        });
+        below = issuer;
+    }
+    path.into_iter().min()
+}
+
+fn has_issued(ca: &X509Certificate<'_>, issued: &X509Certificate<'_>) -> bool {
+    ca.subject().as_raw() == issued.issuer().as_raw()
+        && Signed::of_certificate(&issued.signature_algorithm).is_some_and(|signed| {
+            let message = issued.tbs_certificate.as_ref();
+            signature::verify(
+                ca.public_key(),
+                signed,
+                message,
+                &issued.signature_value.data,
+            )
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, DnType, Issuer, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    fn params(name: &str, year: i32) -> CertificateParams {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.not_after = date_time_ymd(year, 1, 1);
+        params
+    }
+
+    #[test]
+    fn the_first_ca_to_expire_is_found_in_the_chain_or_the_trust_store() {
+        let [root_key, other_key, middle_key, own_key] =
+            [(); 4].map(|()| KeyPair::generate().unwrap());
+        let root =
+            |year: i32, key: &KeyPair| params("root", year).self_signed(key).unwrap().der().clone();
+        let (old, renewed) = (root(2040, &root_key), root(2060, &root_key));
+        let issuer = Issuer::new(params("root", 2040), root_key);
+        let middle = params("middle", 2050).signed_by(&middle_key, &issuer);
+        let issuer = Issuer::new(params("middle", 2050), middle_key);
+        let own = params("own", 2070).signed_by(&own_key, &issuer);
+        let chain = [
+            own.unwrap().der().clone(),
+            middle.unwrap().der().clone(),
+            old.clone(),
+        ];
+        for (trusted, subject, year) in [
+            (vec![], "CN=middle", 2050),
+            (vec![old.clone()], "CN=root", 2040),
+            (vec![old.clone(), renewed], "CN=middle", 2050),
+            (vec![old, root(2060, &other_key)], "CN=root", 2040),
+            (vec![root(2030, &other_key)], "CN=middle", 2050),
+        ] {
+            let expected = CaExpiry {
+                not_after: date_time_ymd(year, 1, 1).unix_timestamp(),
+                subject: subject.to_owned(),
+            };
+            assert_eq!(first_ca_expiry(&chain, &trusted), Some(expected));
+        }
+    }
+}

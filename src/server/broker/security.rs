@@ -28,7 +28,8 @@ use dohle_net::oauth_keys::Authority;
 use dohle_net::single_sign_on;
 use dohle_node::Node;
 use dohle_node::monitoring::readiness::Readiness;
-use dohle_security::{certificate, first_users};
+use dohle_security::certificate::{self, CaExpiry};
+use dohle_security::first_users;
 
 /// How often to check whether all nodes have been upgraded.
 const RELEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -376,10 +377,29 @@ fn refresh_keys(listener: &str, bearers: &Authority, warned: &mut WarningTimes) 
 /// The name of the peer connections in logs and metrics.
 const ENSEMBLE: &str = "ensemble";
 
-/// The expiry of the ensemble certificate that is in use, in seconds since the Unix epoch.
-fn expiry(tls: &Tls) -> i64 {
+/// When a certificate stops being accepted.
+struct Expiry {
+    /// Seconds since the Unix epoch.
+    ends: i64,
+    /// The subject of the CA that expires then, unless the certificate itself does.
+    ca: Option<String>,
+}
+
+impl Expiry {
+    fn new(own: i64, ca: Option<CaExpiry>) -> Self {
+        let ca = ca.filter(|ca| ca.not_after < own);
+        Self {
+            ends: ca.as_ref().map_or(own, |ca| ca.not_after),
+            ca: ca.map(|ca| ca.subject),
+        }
+    }
+}
+
+/// The expiry of the ensemble certificate that is in use.
+fn expiry(tls: &Tls) -> Expiry {
     // The certificate was parsed when it was loaded.
-    certificate::parse(&tls.own()).map_or(0, |own| own.validity().not_after.timestamp())
+    let own = certificate::parse(&tls.own()).map_or(0, |own| own.validity().not_after.timestamp());
+    Expiry::new(own, tls.ca_expiry())
 }
 
 /// Reports the expiry times of certificates, and the state of the token verification keys.
@@ -391,12 +411,12 @@ pub(crate) struct Certificates {
 
 impl Collect for Certificates {
     fn collect(&self, samples: &mut Samples) {
-        if let Some(ends) = self.of_ensemble.get().map(expiry) {
+        if let Some(Expiry { ends, .. }) = self.of_ensemble.get().map(expiry) {
             samples.push(table::CERTIFICATE_ENDS, &[ENSEMBLE], ends as f64);
         }
         for (listener, security) in self.listeners.load().iter() {
             if let Some((tls, _)) = &security.tls {
-                let ends = tls.expires() as f64;
+                let ends = Expiry::new(tls.expires(), tls.ca_expiry()).ends as f64;
                 samples.push(table::CERTIFICATE_ENDS, &[listener], ends);
             }
             if let Some(authority) = authority(security) {
@@ -446,23 +466,31 @@ fn maintain(config: &BrokerConfig, listeners: &Secured, warned: &mut WarningTime
                 dohle_base::error!(%listener, %error, "cannot use the new TLS certificate for listener; keeping the previous certificate, and retrying");
             }
         }
-        warn_of_end(listener, tls.expires(), warned);
+        warn_of_end(
+            listener,
+            Expiry::new(tls.expires(), tls.ca_expiry()),
+            warned,
+        );
     }
 }
 
-fn warn_of_end(listener: &str, ends: i64, warned: &mut WarningTimes) {
+fn warn_of_end(listener: &str, Expiry { ends, ca }: Expiry, warned: &mut WarningTimes) {
     let left = ends - wall_clock().0 / 1000;
     let is_soon = left < EXPIRES_SOON.as_secs().cast_signed();
     if !is_soon || !warned.is_due(listener, Some(ends), Instant::now()) {
         return;
     }
+    let name = match ca {
+        Some(ca) => format!("the CA certificate {ca} of {listener}"),
+        None => format!("the TLS certificate of {listener}"),
+    };
     match left > 0 {
         true => {
             let days = left / (24 * 3600);
-            dohle_base::warn!(%listener, days, "the TLS certificate of {listener} expires in {days} days; clients will reject it after that");
+            dohle_base::warn!(%listener, days, "{name} expires in {days} days; clients will reject it after that");
         }
         false => {
-            dohle_base::warn!(%listener, "the TLS certificate of {listener} has expired; clients will reject it")
+            dohle_base::warn!(%listener, "{name} has expired; clients will reject it")
         }
     }
 }

@@ -21,6 +21,7 @@ use super::failed_login;
 use crate::kernel_tls::Offer;
 use dohle_base::config::{BrokerOptions, ClientAuth};
 use dohle_host::long_work::processors;
+use dohle_security::certificate::CaExpiry;
 use dohle_security::certification_path::CertificateRejection;
 use dohle_security::{certificate, subject};
 use dohle_tls::client_certificates::ClientCertificates;
@@ -41,6 +42,7 @@ struct Loaded {
 struct Served {
     config: Arc<ServerConfig>,
     keys: Arc<ServerKeys>,
+    ca_expiry: Option<CaExpiry>,
     /// Warnings about the key store.
     notes: Vec<String>,
     as_client: Arc<SingleCertAndKey>,
@@ -72,6 +74,11 @@ impl Tls {
     /// The expiry of the certificate that clients see, in seconds since the Unix epoch.
     pub fn expires(&self) -> i64 {
         self.served.load().keys.expires()
+    }
+
+    /// The first CA to expire of those on which the listener's certificates depend.
+    pub fn ca_expiry(&self) -> Option<CaExpiry> {
+        self.served.load().ca_expiry.clone()
     }
 
     /// Whether a client certificate is required.
@@ -306,7 +313,13 @@ fn served(
     };
     let trust_store = (options.ssl_client_auth != ClientAuth::None)
         .then(|| client_certificates(options, visitors, trusted.clone(), Vec::new()));
+    let ca_expiry = keys
+        .certified_keys()
+        .iter()
+        .filter_map(|key| certificate::first_ca_expiry(&key.cert, trusted))
+        .min();
     Ok(Served {
+        ca_expiry,
         trust_store: trust_store.transpose()?,
         config: Arc::new(builder.with_cert_resolver(Arc::clone(keys) as _)),
         as_client: keys.as_client(),

@@ -20,6 +20,7 @@ use super::credentials::Stage;
 use super::trust::Trust;
 pub use super::trust::TrustedCa;
 use dohle_host::task::spawn_blocking;
+use dohle_security::certificate::CaExpiry;
 use dohle_security::{certificate, names};
 use dohle_tls::reload::{Reloaded, StoreInputs, Stores};
 use dohle_tls::signing_key::signing_key;
@@ -69,6 +70,7 @@ struct Sides {
     connector: TlsConnector,
     own: CertificateDer<'static>,
     authorities: Arc<[TrustedCa]>,
+    ca_expiry: Option<CaExpiry>,
     /// Why peers would reject this node.
     rejection_reason: Option<String>,
 }
@@ -122,6 +124,11 @@ impl Tls {
     /// The certificate that this node presents.
     pub fn own(&self) -> CertificateDer<'static> {
         self.0.sides.lock().own.clone()
+    }
+
+    /// The first CA to expire of those on which this node's certificate depends.
+    pub fn ca_expiry(&self) -> Option<CaExpiry> {
+        self.0.sides.lock().ca_expiry.clone()
     }
 
     /// The CAs that this node has loaded.
@@ -273,6 +280,7 @@ impl Sides {
             connector: TlsConnector::from(Arc::new(client)),
             own: first.clone(),
             authorities: trust.authorities(&identity.cert).into(),
+            ca_expiry: trust.ca_expiry(&identity.cert),
             rejection_reason,
         })
     }

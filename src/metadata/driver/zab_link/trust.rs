@@ -7,6 +7,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
+use dohle_security::certificate::CaExpiry;
 use dohle_security::certification_path::{CertificateRejection, Trusted};
 use dohle_security::{certificate, names};
 
@@ -44,6 +45,10 @@ impl Trust {
             })
         };
         self.1.iter().filter_map(describe).collect()
+    }
+
+    pub(super) fn ca_expiry(&self, own: &[CertificateDer<'_>]) -> Option<CaExpiry> {
+        certificate::first_ca_expiry(own, &self.1)
     }
 
     /// Why peers would reject this chain, either when this node dials them or when they dial it at `host`.
