@@ -27,7 +27,9 @@ use dohle_net::listener_security::{self, ListenerSecurity, ListenerSecurityError
 use dohle_net::oauth_keys::Authority;
 use dohle_net::single_sign_on;
 use dohle_node::Node;
-use dohle_security::{certificate, first_users};
+use dohle_node::monitoring::readiness::Readiness;
+use dohle_security::certificate::{self, CaExpiry};
+use dohle_security::first_users;
 
 /// How often to check whether all nodes have been upgraded.
 const RELEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,6 +37,8 @@ const RELEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum interval between refreshes of token signing keys.
 const SOON: Duration = Duration::from_millis(10);
+/// How often a starting broker checks whether its token verification keys have arrived.
+const FIRST_KEYS_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A certificate that expires within this time causes a daily warning.
 const EXPIRES_SOON: Duration = Duration::from_secs(14 * 24 * 3600);
 const WARN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -289,10 +293,48 @@ impl Authorities {
     }
 }
 
+/// The validator of a listener that accepts signed OAUTHBEARER tokens.
+fn authority(security: &ListenerSecurity) -> Option<&Authority> {
+    let bearers = security.sasl.as_ref()?.bearers.as_deref();
+    bearers.filter(|bearers| !bearers.is_unsecured())
+}
+
+/// Keeps a starting broker unready until its JWKS endpoints have responded, so that a rolling restart stops during a provider's outage.
+/// A listener that is added later does not count, because all brokers could become unready at once.
+pub(crate) fn wait_for_first_keys(
+    listeners: &Arc<ArcSwap<Secured>>,
+    readiness: &Arc<Readiness>,
+    mut shutdown: watch::Receiver<bool>,
+) {
+    let listeners = Arc::clone(listeners);
+    let is_waiting = move || {
+        let secured = listeners.load_full();
+        let mut authorities = secured
+            .iter()
+            .filter_map(|(_, security)| authority(security));
+        authorities.any(Authority::awaits_first_keys)
+    };
+    if !is_waiting() {
+        return;
+    }
+    readiness.wait_for_token_keys(true);
+    let (supervisor, readiness) = (readiness.supervisor(), Arc::clone(readiness));
+    let wait = async move {
+        while is_waiting() {
+            tokio::select! {
+                () = tokio::time::sleep(FIRST_KEYS_CHECK_INTERVAL) => {}
+                _ = shutdown.changed() => return,
+            }
+        }
+        readiness.wait_for_token_keys(false);
+    };
+    tokio::spawn(supervisor.until_done("first-oauth-keys", wait));
+}
+
 async fn keep_keys(listener: String, authority: Weak<Authority>) {
     let mut warned = WarningTimes::default();
     while let Some(bearers) = authority.upgrade() {
-        let name = listener.clone();
+        let (name, requested) = (listener.clone(), bearers.refresh_requested());
         let refresh = spawn_blocking(move || {
             refresh_keys(&name, &bearers, &mut warned);
             (warned, bearers.wait())
@@ -304,7 +346,10 @@ async fn keep_keys(listener: String, authority: Weak<Authority>) {
             Err(Err(_)) => return,
         };
         warned = until_now;
-        tokio::time::sleep(wait.clamp(SOON, REFRESH_INTERVAL)).await;
+        tokio::select! {
+            () = tokio::time::sleep(wait.clamp(SOON, REFRESH_INTERVAL)) => {}
+            () = requested.notified() => {}
+        }
     }
 }
 
@@ -324,7 +369,7 @@ fn refresh_keys(listener: &str, bearers: &Authority, warned: &mut WarningTimes) 
             dohle_base::error!(%listener, %error, "cannot fetch OAUTHBEARER verification keys; keeping the previous keys");
         }
         Err(error) => {
-            dohle_base::error!(%listener, %error, "cannot fetch OAUTHBEARER verification keys; all tokens will be rejected");
+            dohle_base::error!(%listener, %error, "cannot fetch OAUTHBEARER verification keys; no client can log in with a token");
         }
     }
 }
@@ -332,13 +377,32 @@ fn refresh_keys(listener: &str, bearers: &Authority, warned: &mut WarningTimes) 
 /// The name of the peer connections in logs and metrics.
 const ENSEMBLE: &str = "ensemble";
 
-/// The expiry of the ensemble certificate that is in use, in seconds since the Unix epoch.
-fn expiry(tls: &Tls) -> i64 {
-    // The certificate was parsed when it was loaded.
-    certificate::parse(&tls.own()).map_or(0, |own| own.validity().not_after.timestamp())
+/// When a certificate stops being accepted.
+struct Expiry {
+    /// Seconds since the Unix epoch.
+    ends: i64,
+    /// The subject of the CA that expires then, unless the certificate itself does.
+    ca: Option<String>,
 }
 
-/// Reports the expiry times of certificates.
+impl Expiry {
+    fn new(own: i64, ca: Option<CaExpiry>) -> Self {
+        let ca = ca.filter(|ca| ca.not_after < own);
+        Self {
+            ends: ca.as_ref().map_or(own, |ca| ca.not_after),
+            ca: ca.map(|ca| ca.subject),
+        }
+    }
+}
+
+/// The expiry of the ensemble certificate that is in use.
+fn expiry(tls: &Tls) -> Expiry {
+    // The certificate was parsed when it was loaded.
+    let own = certificate::parse(&tls.own()).map_or(0, |own| own.validity().not_after.timestamp());
+    Expiry::new(own, tls.ca_expiry())
+}
+
+/// Reports the expiry times of certificates, and the state of the token verification keys.
 pub(crate) struct Certificates {
     pub(crate) listeners: Arc<ArcSwap<Secured>>,
     /// Set when the node starts its peer connections, if they use TLS.
@@ -347,13 +411,17 @@ pub(crate) struct Certificates {
 
 impl Collect for Certificates {
     fn collect(&self, samples: &mut Samples) {
-        if let Some(ends) = self.of_ensemble.get().map(expiry) {
+        if let Some(Expiry { ends, .. }) = self.of_ensemble.get().map(expiry) {
             samples.push(table::CERTIFICATE_ENDS, &[ENSEMBLE], ends as f64);
         }
         for (listener, security) in self.listeners.load().iter() {
             if let Some((tls, _)) = &security.tls {
-                let ends = tls.expires() as f64;
+                let ends = Expiry::new(tls.expires(), tls.ca_expiry()).ends as f64;
                 samples.push(table::CERTIFICATE_ENDS, &[listener], ends);
+            }
+            if let Some(authority) = authority(security) {
+                let is_current = f64::from(u8::from(authority.has_current_keys()));
+                samples.push(table::OAUTH_KEYS_CURRENT, &[listener], is_current);
             }
         }
     }
@@ -398,23 +466,31 @@ fn maintain(config: &BrokerConfig, listeners: &Secured, warned: &mut WarningTime
                 dohle_base::error!(%listener, %error, "cannot use the new TLS certificate for listener; keeping the previous certificate, and retrying");
             }
         }
-        warn_of_end(listener, tls.expires(), warned);
+        warn_of_end(
+            listener,
+            Expiry::new(tls.expires(), tls.ca_expiry()),
+            warned,
+        );
     }
 }
 
-fn warn_of_end(listener: &str, ends: i64, warned: &mut WarningTimes) {
+fn warn_of_end(listener: &str, Expiry { ends, ca }: Expiry, warned: &mut WarningTimes) {
     let left = ends - wall_clock().0 / 1000;
     let is_soon = left < EXPIRES_SOON.as_secs().cast_signed();
     if !is_soon || !warned.is_due(listener, Some(ends), Instant::now()) {
         return;
     }
+    let name = match ca {
+        Some(ca) => format!("the CA certificate {ca} of {listener}"),
+        None => format!("the TLS certificate of {listener}"),
+    };
     match left > 0 {
         true => {
             let days = left / (24 * 3600);
-            dohle_base::warn!(%listener, days, "the TLS certificate of {listener} expires in {days} days; clients will reject it after that");
+            dohle_base::warn!(%listener, days, "{name} expires in {days} days; clients will reject it after that");
         }
         false => {
-            dohle_base::warn!(%listener, "the TLS certificate of {listener} has expired; clients will reject it")
+            dohle_base::warn!(%listener, "{name} has expired; clients will reject it")
         }
     }
 }
