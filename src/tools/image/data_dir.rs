@@ -123,14 +123,15 @@ pub(crate) fn choose(wanted: Option<&str>, is_redpanda: bool, container: &dyn Co
     dir.unwrap_or(DEFAULT).to_owned()
 }
 
-/// The paths in `DEFAULT` that the user has mounted for another purpose. A hidden file or a saved cluster id may belong to a volume for the broker.
+/// The paths in `DEFAULT` that the user has mounted for another purpose. A hidden file, a README or a saved cluster id may belong to a volume for the broker.
 fn users_paths(container: &dyn Container) -> Vec<String> {
     if has_data(DEFAULT, container) {
         return Vec::new();
     }
     let is_users = |name: &String| {
         let letters = name.to_ascii_lowercase().replace(['-', '_', '.'], "");
-        !name.starts_with('.') && name != "lost+found" && !letters.contains("clusterid")
+        let is_note = letters.contains("clusterid") || letters.starts_with("readme");
+        !name.starts_with('.') && name != "lost+found" && !is_note
     };
     let names = container.entries(DEFAULT).into_iter().filter(is_users);
     names.map(|name| format!("{DEFAULT}/{name}")).collect()

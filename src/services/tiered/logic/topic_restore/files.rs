@@ -14,7 +14,7 @@ use crate::backup::manifest::{BackupView, Bounds, SegmentShape};
 use dohle_base::config::TopicConfig;
 use dohle_base::kept_log::{KeptKind, KeptLog, KeptSegment};
 use dohle_base::types::{
-    LeaderEpoch, NodeId, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId,
+    LeaderEpoch, NodeId, Offset, PartitionId, ProducerEpoch, ProducerId, TimestampMs, TopicId,
 };
 use dohle_controller::kept_topics::KeptPartition;
 use dohle_controller::records::services::{OpaqueRecord, ServiceRecord};
@@ -80,7 +80,7 @@ pub struct PendingOffsets(#[n(0)] pub GroupOffsets);
 
 impl ServiceRecord for PendingOffsets {
     const NAME: &'static str = "transient.restore.offsets";
-    type Key = (TopicId, u32);
+    type Key = (TopicId, PartitionId);
 }
 
 impl OpaqueRecord for PendingOffsets {}
@@ -353,7 +353,6 @@ pub fn backup_view(log: &KeptLog, live: &BackupView, tier_end: Offset) -> Backup
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dohle_base::types::PartitionId;
 
     fn log(kind: KeptKind, offsets: Range<i64>, epoch: i32) -> KeptLog {
         let offsets = Offset(offsets.start)..Offset(offsets.end);

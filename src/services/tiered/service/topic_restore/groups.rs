@@ -214,7 +214,11 @@ impl Restorer {
             .service_keys::<PendingOffsets>()
             .filter(|key| key.0 == id);
         let mut changes = BTreeMap::from_iter(stored.map(|key| (key, None)));
-        changes.extend((0..).map(|at| (id, at)).zip(parts.into_iter().map(Some)));
+        changes.extend(
+            (0..)
+                .map(|at| (id, PartitionId(at)))
+                .zip(parts.into_iter().map(Some)),
+        );
         for (key, part) in changes {
             periods::update(&self.node, &key, |_| part.clone()).await?;
         }

@@ -383,8 +383,7 @@ impl Restorer {
             .ok()
             .flatten();
         let (live, config) = (image.topic_by_id(source.id), self.node.config());
-        let has_backup =
-            crate::options::TieredOptions::of(&config).remote_log_backup_interval_ms >= 0;
+        let has_backup = config.remote_log_backup_interval_ms >= 0;
         self.store.is_some()
             && (source.cluster != cluster_directory(&image)
                 || deleted.is_some_and(|deleted| deleted.time != Some(grace::PURGED))
