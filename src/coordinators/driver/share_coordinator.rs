@@ -198,7 +198,9 @@ impl ShareCoordinators {
                 let own = hard
                     .iter()
                     .filter(|(key, state)| key.topic == topic && state.start_offset >= 0);
-                found.extend(own.map(|(key, state)| (key.clone(), Offset(state.start_offset))));
+                found.extend(
+                    own.map(|(key, state)| (key.clone(), Offset(state.first_open_offset()))),
+                );
             });
         }
         (found, loaded)

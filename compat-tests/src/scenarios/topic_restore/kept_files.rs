@@ -133,6 +133,8 @@ fn trim(_shared: &str) -> Result<()> {
     broker.launch()?;
     run(&broker, "topics restore orders --as copy")?;
     run(&broker, "topics restore orders --replace --yes")?;
+    let replace = "topics restore orders --replace --yes";
+    ensure_refused(&broker, replace, "is already restored")?;
     ensure_values(&broker, "copy", &acknowledged)?;
     ensure_values(&broker, "orders", &acknowledged)?;
     ensure!(committed(&broker)? == 2, "the group's offset is lost");

@@ -150,6 +150,11 @@ fn max_typo_distance(option: &str) -> usize {
 
 fn resembled_option(name: &str) -> Option<&'static str> {
     let is_near = |option: &&str| {
+        let is_secret = ["console.password", "http.token"].contains(option);
+        let name = name
+            .strip_suffix(".file")
+            .filter(|_| is_secret)
+            .unwrap_or(name);
         distance(option, name) <= max_typo_distance(option)
             || option.strip_suffix(".name") == Some(name)
     };
@@ -198,7 +203,13 @@ fn restricts(option: &str, value: &str) -> bool {
 /// Whether the option that `name` misspells has this value anyway. `get` hides a secret, and `static_value` lacks the default.
 fn is_in_force(name: &str, value: &str, config: &BrokerConfig) -> bool {
     resembled_option(name).is_some_and(|option| {
-        config.get(option).as_deref() == Some(value)
+        let mut listeners = config.listeners.iter().map(|listener| &listener.name);
+        let of_brokers = listeners.find(|name| config.is_for_brokers(name));
+        let protocol = of_brokers.and_then(|name| config.listener_security_protocol_map.get(name));
+        option == "security.inter.broker.protocol"
+            && protocol.is_some()
+            && protocol == SecurityProtocol::named(value)
+            || config.get(option).as_deref() == Some(value)
             || config
                 .static_value(option)
                 .is_some_and(|(_, set)| set.trim() == value)
@@ -246,6 +257,7 @@ mod tests {
             ("", "KAFKA_HTTP_PROXY", false),
             ("", "KAFKA_CONSUMER_PASSWORD", false),
             ("", "KAFKA_CONSOLE_PASWORD", true),
+            ("", "KAFKA_CONSOLE_PASSWORT_FILE", true),
             (STRICT, "KAFKA_SSL_CLIENT_AUT", false),
             (STRICT, "KAFKA_CLIENT_AUTH", false),
             (
@@ -297,6 +309,7 @@ mod tests {
             ("", MAP, "PLAINTEXT:SASL_SSL", true),
             ("", PROTOCOL, "PLAINTEXT", false),
             ("", PROTOCOL, "SSL", true),
+            (TLS, PROTOCOL, "SSL", false),
             ("", EVERYONE, "true", false),
             ("", EVERYONE, "false", false),
             (

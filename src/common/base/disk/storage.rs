@@ -290,9 +290,16 @@ fn copy_file(storage: &(impl Storage + ?Sized), from: &Path, to: &Path) -> io::R
     }
 }
 
-/// The target of a symbolic link, unless it is missing or is an entry of a log directory. Such a log would be found twice, and one copy deleted.
+/// The target of a symbolic link, unless it is missing, or is an entry of a log directory with a name that the node uses. Such a log would be found twice, and one copy deleted.
 fn link_target(link: &Path) -> Option<fs::Metadata> {
-    let is_alias = link.join("..").join(META_PROPERTIES).exists();
+    let target = fs::canonicalize(link).ok()?;
+    let name = target.file_name().and_then(|name| name.to_str());
+    let suffix = name
+        .and_then(|name| name.rsplit('-').next())
+        .unwrap_or_default();
+    let is_used = suffix.parse::<u32>().is_ok()
+        || ["delete", "stray", "future", "zab", "tables"].contains(&suffix);
+    let is_alias = is_used && target.with_file_name(META_PROPERTIES).exists();
     fs::metadata(link).ok().filter(|_| !is_alias)
 }
 

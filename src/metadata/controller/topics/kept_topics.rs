@@ -190,6 +190,9 @@ pub struct Trim {
     /// The backup has yet to copy the records.
     #[n(3)]
     pub is_unsaved: bool,
+    /// The topic's `delete.retention.ms` then. After that time, a tombstone for one of the records may be gone.
+    #[n(4)]
+    pub delete_retention_ms: i64,
 }
 
 impl Trim {
@@ -232,6 +235,7 @@ impl Trims {
                     ..first.offsets.end.max(next.offsets.end);
                 next.period_ms = next.period_ms.max(first.period_ms);
                 next.is_unsaved |= first.is_unsaved;
+                next.delete_retention_ms = next.delete_retention_ms.min(first.delete_retention_ms);
             }
         }
     }
@@ -292,6 +296,7 @@ mod tests {
                 offsets: Offset(second)..Offset(second + 1),
                 period_ms: 1,
                 is_unsaved: false,
+                delete_retention_ms: 0,
             });
         }
         assert_eq!(trims.0.len(), MAX_TRIMS);

@@ -102,6 +102,7 @@ mod tests {
             offsets: Offset(time)..Offset(time + 1),
             period_ms: 200,
             is_unsaved: true,
+            delete_retention_ms: 0,
         };
         let kept = |has_log, since: Option<i64>| {
             let next = rule(0, false).next_trims(

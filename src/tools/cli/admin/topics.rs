@@ -101,9 +101,9 @@ enum Action {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Restore a topic from the backup in the bucket, or list the topics that can be restored
+    /// Undo a deletion, restore a topic from the backup in the bucket, or list the topics that can be restored
     Restore(topic_restore::RestoreArgs),
-    /// End the grace period of a topic's deleted records, so that they leave the bucket
+    /// End the grace period of a topic's deleted records, so that they leave the disks and the bucket
     Purge(topic_restore::PurgeArgs),
     /// Add partitions, or change options
     Alter {

@@ -79,6 +79,20 @@ impl ShareState {
         self.records.iter().map(batch_of).collect()
     }
 
+    /// The first offset that may still be delivered. The stored start offset lags behind it.
+    pub fn first_open_offset(&self) -> i64 {
+        let complete = self
+            .batches()
+            .into_iter()
+            .filter(|own| own.state.is_final());
+        complete.fold(self.start_offset, |start, batch| {
+            match batch.first <= start {
+                true => start.max(batch.last + 1),
+                false => start,
+            }
+        })
+    }
+
     /// The complete state as one record.
     pub fn to_snapshot(&self, now: TimestampMs) -> Snapshot {
         Snapshot {
@@ -191,6 +205,42 @@ impl ShareCoordinatorState {
                     state.update(update);
                 }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::share::partition::DeliveryState::{Acknowledged, Archived, Available};
+
+    #[test]
+    fn the_first_open_offset_follows_the_leading_complete_records() {
+        let batch = |(first, last, state)| StateBatch {
+            first,
+            last,
+            state,
+            deliveries: 1,
+        };
+        let runs = [
+            (5, 9, Acknowledged),
+            (10, 11, Archived),
+            (12, 12, Available),
+            (13, 20, Acknowledged),
+        ];
+        for (start_offset, expected) in [(4, 4), (5, 12)] {
+            let snapshot = Snapshot {
+                snapshot_epoch: 0,
+                state_epoch: 0,
+                leader_epoch: 0,
+                start_offset,
+                complete: -1,
+                created: TimestampMs(0),
+                written: TimestampMs(0),
+                batches: runs.map(batch).into(),
+            };
+            let state = ShareState::of(&snapshot, Offset::ZERO);
+            assert_eq!(state.first_open_offset(), expected);
         }
     }
 }

@@ -304,7 +304,12 @@ fn append_now(
     now: TimestampMs,
 ) -> Result<AppendedPartition, ProducePartitionResponse> {
     let index = partition.index;
-    let appended = partition.append(records, source(ctx, summary), acks == ACKS_ALL, now);
+    let append = |now| partition.append(records, source(ctx, summary), acks == ACKS_ALL, now);
+    // `now` is ahead of a wall clock that has stepped back, which may have been a correction.
+    let appended = append(now).or_else(|error| match dohle_host::wall_clock() {
+        wall if wall < now && error.code() == ErrorCode::InvalidTimestamp => append(wall),
+        _ => Err(error),
+    });
     match appended.inspect(|appended| count_received(ctx, partition, records, &appended.info)) {
         Ok(appended) => Ok((
             ProducePartitionResponse {

@@ -276,6 +276,7 @@ mod tests {
             offsets: *first..first.plus(100),
             period_ms: 0,
             is_unsaved: false,
+            delete_retention_ms: 0,
         });
         repeated.add_trims(&Vec::from_iter(trims), None);
         let mut noticed_late = repeated.clone();

@@ -44,7 +44,9 @@ pub(crate) fn period_ms(node: &Node, image: &MetadataImage) -> i64 {
 fn rule(node: &Node, image: &MetadataImage, options: &[&str], current_ms: i64) -> PeriodRule {
     let cluster_wide = image.configs(ConfigResourceType::Broker, "");
     let is_chosen = |option: &&str| {
-        cluster_wide.get(option).is_some() || current_ms == 0 && node.config().is_set(option)
+        // As in release 0.5, an explicit 0 in the nodes' files ends the bucket's periods too.
+        let is_off = *option == GRACE_OPTION && current_ms == 0 && node.config().is_set(option);
+        cluster_wide.get(option).is_some() || is_off
     };
     PeriodRule {
         current_ms,
@@ -245,11 +247,14 @@ impl DeletionHook for BeforeDeletion {
             let (image, now, mut notes) = (node.metadata(), node.now(), Vec::new());
             let period_ms = period_ms(node, &image);
             for (key, offsets) in trims {
+                let partition = node.partitions.by_id(key.0, key.1);
                 let trim = Trim {
                     times: (now, now),
                     offsets: offsets.clone(),
                     period_ms,
                     is_unsaved: is_in_backup(node, &image, key.0),
+                    delete_retention_ms: partition
+                        .map_or(0, |own| own.config().delete_retention_ms),
                 };
                 if !trim.needs_files()
                     || image

@@ -23,7 +23,7 @@ use dohle_base::kept_log::DAMAGED;
 use dohle_base::types::{NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicId};
 use dohle_controller::MetadataImage;
 use dohle_controller::kept_topics::{
-    DELETION_GRACE_OPTION, DeletionPeriod, KeptPartition, KeptTopic, Trims,
+    DELETION_GRACE_OPTION, DeletionPeriod, KeptPartition, KeptTopic, Trim, Trims,
 };
 use dohle_controller::tiers::cluster_directory;
 use dohle_controller::topic_restore::Holders;
@@ -103,7 +103,7 @@ impl Found {
         &self,
         image: &MetadataImage,
         id: TopicId,
-        tombstones_since: TimestampMs,
+        has_tombstones: impl Fn(&Trim) -> bool,
     ) -> History {
         let Some(choice) = self.choice() else {
             return History::default();
@@ -113,7 +113,7 @@ impl Found {
             Trims::of(image, (id, self.index)),
         );
         trims.retain(|trim| {
-            trim.period_ms > 0 && (choice.log.cleaned.is_none() || trim.times.0 >= tombstones_since)
+            trim.period_ms > 0 && (choice.log.cleaned.is_none() || has_tombstones(trim))
         });
         let deletions = trims
             .iter()
@@ -124,6 +124,14 @@ impl Found {
             ..History::default()
         }
     }
+}
+
+/// The registered brokers that have not responded to the survey.
+fn absent_brokers(image: &MetadataImage, found: &[Found]) -> Option<String> {
+    let is_absent = |id: &NodeId| found.iter().any(|own| !own.survey.contains_key(id));
+    let absent = image.brokers().map(|broker| broker.id).filter(is_absent);
+    let absent = Vec::from_iter(absent.map(|id| id.to_string()));
+    (!absent.is_empty()).then(|| listed(&absent))
 }
 
 impl Restorer {
@@ -221,14 +229,14 @@ impl Restorer {
         let problems = limited(Vec::from_iter(
             found.iter().filter_map(|own| own.problem(&image)),
         ));
-        let tombstones_since = match wanted.skip_missing {
-            true => TimestampMs::NONE,
-            false => TimestampMs(now.0.saturating_sub(config.delete_retention_ms)),
+        let has_tombstones = |trim: &Trim| {
+            let retention_ms = trim.delete_retention_ms.min(config.delete_retention_ms);
+            wanted.skip_missing || now.0.saturating_sub(trim.times.0.0) <= retention_ms
         };
         let mut histories = Vec::from_iter(
             found
                 .iter()
-                .map(|own| own.history(&image, source.id, tombstones_since)),
+                .map(|own| own.history(&image, source.id, has_tombstones)),
         );
         let obstacle = self.files_obstacle(&image, restore);
         let is_empty = histories.iter().all(|own| own.current.is_empty());
@@ -255,10 +263,16 @@ impl Restorer {
             let lacking = trim.offsets.start..start.min(trim.offsets.end);
             let earliest = history.deletions.iter().map(|(_, first)| *first).min().unwrap_or(history.current.start);
             (!lacking.is_empty() && lacking.start < earliest).then(|| {
-                format!("partition {}: the deleted {} cannot be restored. Their files are gone, or their tombstones may have expired", own.index, span(&(lacking.start..earliest.min(lacking.end))))
+                format!("partition {}: the deleted {} cannot be restored. Their files are unavailable, retention has removed later records, or their tombstones may have expired", own.index, span(&(lacking.start..earliest.min(lacking.end))))
             })
         });
-        preview.warnings.extend(limited(unavailable.collect()));
+        let unavailable = limited(unavailable.collect());
+        let absent = absent_brokers(&image, &found)
+            .filter(|_| !unavailable.is_empty() && !wanted.skip_missing);
+        preview.obstacles.extend(absent.map(|brokers| {
+            format!("some deleted records are unavailable, and brokers that may keep them are not running; start broker {brokers}. To restore the remaining records, add --skip-missing")
+        }));
+        preview.warnings.extend(unavailable);
         let (total, expiring) = parts.iter().fold((0, 0), |(total, expiring), part| {
             (total + part.bytes(), expiring + part.expiring_bytes)
         });

@@ -153,6 +153,11 @@ impl Sources {
                     "the backup has no deleted topic {name} to merge with the existing one; to restore deleted records, use --replace:"
                 )
             }
+            (None, _) if wanted.id.is_none() => {
+                format!(
+                    "topic {name} is already restored; to restore an earlier topic again, choose it with --id:"
+                )
+            }
             (None, _) => {
                 format!("topic {name} has another id in the backup; choose one with --id:")
             }
@@ -233,7 +238,9 @@ impl Restorer {
                 && !restore.discards_records
                 && !restore.skips_missing
                 && restore.notes.is_empty();
-            if is_whole && restore.takes_over_name() && topics.iter().any(|topic| topic.0 == id) {
+            let exists =
+                image.topic_by_id(id).is_some() || topics.iter().any(|topic| topic.0 == id);
+            if is_whole && restore.takes_over_name() && exists {
                 superseded.extend(restore.replaces.into_iter().chain([restore.source.id]));
             }
         }
