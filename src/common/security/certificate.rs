@@ -3,6 +3,8 @@
 //! `openssl x509 -req` produces X.509 version 1 certificates when no extension is requested. Kafka users have such certificates,
 //! and rustls cannot read them.
 
+use std::collections::BTreeMap;
+
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
@@ -104,6 +106,27 @@ pub fn first_ca_expiry(
     path.into_iter().min()
 }
 
+/// The entry of a trust store that expires next after `now`, in seconds since 1970. Of several certificates for one CA, the one that expires
+/// last counts. A large store is ignored: it is a public bundle, in which some unused CA is always about to expire.
+pub fn next_trusted_expiry(trusted: &[CertificateDer<'_>], now: i64) -> Option<CaExpiry> {
+    const MAX_WATCHED: usize = 20;
+    if trusted.len() > MAX_WATCHED {
+        return None;
+    }
+    let mut latest = BTreeMap::new();
+    for ca in trusted.iter().filter_map(parse) {
+        let name = (ca.subject().to_string(), ca.public_key().raw.to_vec());
+        let not_after = latest.entry(name).or_insert(i64::MIN);
+        *not_after = ca.validity().not_after.timestamp().max(*not_after);
+    }
+    // A retired CA that was left in the store must not hide later expiries.
+    latest
+        .into_iter()
+        .filter(|(_, not_after)| *not_after >= now)
+        .map(|((subject, _), not_after)| CaExpiry { not_after, subject })
+        .min()
+}
+
 fn has_issued(ca: &X509Certificate<'_>, issued: &X509Certificate<'_>) -> bool {
     ca.subject().as_raw() == issued.issuer().as_raw()
         && Signed::of_certificate(&issued.signature_algorithm).is_some_and(|signed| {
@@ -128,6 +151,26 @@ mod tests {
         params.distinguished_name.push(DnType::CommonName, name);
         params.not_after = date_time_ymd(year, 1, 1);
         params
+    }
+
+    #[test]
+    fn a_small_trust_store_is_watched_except_for_renewed_and_retired_cas() {
+        let key = KeyPair::generate().unwrap();
+        let ca =
+            |name: &str, year: i32| params(name, year).self_signed(&key).unwrap().der().clone();
+        let now = date_time_ymd(2035, 1, 1).unix_timestamp();
+        for (trusted, expected) in [
+            (vec![ca("a", 2040), ca("b", 2050)], Some("CN=a")),
+            (
+                vec![ca("a", 2060), ca("a", 2040), ca("b", 2050)],
+                Some("CN=b"),
+            ),
+            (vec![ca("a", 2030), ca("b", 2050)], Some("CN=b")),
+            (vec![ca("a", 2040); 21], None),
+        ] {
+            let subject = next_trusted_expiry(&trusted, now).map(|next| next.subject);
+            assert_eq!(subject.as_deref(), expected);
+        }
     }
 
     #[test]

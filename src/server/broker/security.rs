@@ -480,17 +480,23 @@ fn warn_of_end(listener: &str, Expiry { ends, ca }: Expiry, warned: &mut Warning
     if !is_soon || !warned.is_due(listener, Some(ends), Instant::now()) {
         return;
     }
-    let name = match ca {
-        Some(ca) => format!("the CA certificate {ca} of {listener}"),
-        None => format!("the TLS certificate of {listener}"),
+    let (name, effect) = match ca {
+        Some(ca) => (
+            format!("the CA certificate {ca} of {listener}"),
+            "connections that depend on it may fail",
+        ),
+        None => (
+            format!("the TLS certificate of {listener}"),
+            "clients will reject it",
+        ),
     };
     match left > 0 {
         true => {
             let days = left / (24 * 3600);
-            dohle_base::warn!(%listener, days, "{name} expires in {days} days; clients will reject it after that");
+            dohle_base::warn!(%listener, days, "{name} expires in {days} days; {effect} after that");
         }
         false => {
-            dohle_base::warn!(%listener, "{name} has expired; clients will reject it")
+            dohle_base::warn!(%listener, "{name} has expired; {effect}")
         }
     }
 }

@@ -76,7 +76,7 @@ impl Tls {
         self.served.load().keys.expires()
     }
 
-    /// The first CA to expire of those on which the listener's certificates depend.
+    /// The first CA to expire of those on which the certificates of the listener and its clients depend.
     pub fn ca_expiry(&self) -> Option<CaExpiry> {
         self.served.load().ca_expiry.clone()
     }
@@ -313,10 +313,14 @@ fn served(
     };
     let trust_store = (options.ssl_client_auth != ClientAuth::None)
         .then(|| client_certificates(options, visitors, trusted.clone(), Vec::new()));
+    let now = UnixTime::now().as_secs().cast_signed();
+    let of_clients = certificate::next_trusted_expiry(trusted, now)
+        .filter(|_| options.ssl_client_auth != ClientAuth::None);
     let ca_expiry = keys
         .certified_keys()
         .iter()
         .filter_map(|key| certificate::first_ca_expiry(&key.cert, trusted))
+        .chain(of_clients)
         .min();
     Ok(Served {
         ca_expiry,

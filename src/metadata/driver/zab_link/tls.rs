@@ -126,7 +126,7 @@ impl Tls {
         self.0.sides.lock().own.clone()
     }
 
-    /// The first CA to expire of those on which this node's certificate depends.
+    /// The first CA to expire of those on which the certificates of this node and its peers depend.
     pub fn ca_expiry(&self) -> Option<CaExpiry> {
         self.0.sides.lock().ca_expiry.clone()
     }

@@ -48,7 +48,9 @@ impl Trust {
     }
 
     pub(super) fn ca_expiry(&self, own: &[CertificateDer<'_>]) -> Option<CaExpiry> {
-        certificate::first_ca_expiry(own, &self.1)
+        let of_own = certificate::first_ca_expiry(own, &self.1);
+        let of_peers = certificate::next_trusted_expiry(&self.1, seconds(UnixTime::now()));
+        of_own.into_iter().chain(of_peers).min()
     }
 
     /// Why peers would reject this chain, either when this node dials them or when they dial it at `host`.
