@@ -20,6 +20,7 @@ use dohle_testkit::certificates::Identity;
 use dohle_testkit::wait;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use uuid::Uuid;
 
 use crate::TestNode;
@@ -154,13 +155,14 @@ async fn users_of_plain_change_while_the_node_runs() {
     assert!(!logs_in(b"\0a\0b"), "who is a user no more");
 }
 
-/// Serves the same text for every HTTP request.
-async fn publish(text: String) -> String {
+/// Serves the current text, except that the first two requests fail.
+async fn publish(text: watch::Receiver<String>) -> String {
     let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
     tokio::spawn(async move {
         let mut states = ["503 Not Yet", "503 Not Yet"].into_iter();
         while let Ok((mut stream, _)) = socket.accept().await {
+            let text = text.borrow().clone();
             let response = format!(
                 "HTTP/1.1 {}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{text}",
                 states.next().unwrap_or("200 OK"),
@@ -174,17 +176,32 @@ async fn publish(text: String) -> String {
     format!("http://{address}/keys")
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_token_signed_by_a_trusted_key_is_accepted() {
-    let random = SystemRandom::new();
+/// A new signing key, and its key set. The key id is always the same.
+fn signing_key() -> (EcdsaKeyPair, String) {
     let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
-    let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
+    let document = EcdsaKeyPair::generate_pkcs8(algorithm, &SystemRandom::new()).unwrap();
     let key = EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref()).unwrap();
-    let part = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
     let (x, y) = key.public_key().as_ref()[1..].split_at(32);
-    let (x, y) = (part(x), part(y));
+    let (x, y) = (URL_SAFE_NO_PAD.encode(x), URL_SAFE_NO_PAD.encode(y));
     let keys =
         format!(r#"{{"keys":[{{"kty":"EC","crv":"P-256","kid":"k","x":"{x}","y":"{y}"}}]}}"#);
+    (key, keys)
+}
+
+fn bearer_message(key: &EcdsaKeyPair, audience: &str) -> Vec<u8> {
+    let part = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
+    let claims = format!(r#"{{"sub":"a","aud":"{audience}","iat":1,"exp":4000000000}}"#);
+    let header = part(br#"{"alg":"ES256","kid":"k"}"#);
+    let said = format!("{header}.{}", part(claims.as_bytes()));
+    let signature = key.sign(&SystemRandom::new(), said.as_bytes()).unwrap();
+    let signature = part(signature.as_ref());
+    format!("n,,\x01auth=Bearer {said}.{signature}\x01\x01").into_bytes()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_signed_by_a_trusted_key_is_accepted() {
+    let (key, keys) = signing_key();
+    let (provider, keys) = watch::channel(keys);
     let published = publish(keys).await;
     let options = [
         ("sasl.enabled.mechanisms", "OAUTHBEARER"),
@@ -193,38 +210,31 @@ async fn a_token_signed_by_a_trusted_key_is_accepted() {
         ("sasl.oauthbearer.allow.unverified.issuer", "true"),
     ];
     let broker = start(&options);
-    let token = |key_id: &str, audience: &str| {
-        let header = format!(r#"{{"alg":"ES256","kid":"{key_id}"}}"#);
-        let claims = format!(r#"{{"sub":"a","aud":"{audience}","iat":1,"exp":4000000000}}"#);
-        let said = format!("{}.{}", part(header.as_bytes()), part(claims.as_bytes()));
-        let signature = key.sign(&random, said.as_bytes()).unwrap();
-        format!(
-            "n,,\x01auth=Bearer {said}.{}\x01\x01",
-            part(signature.as_ref())
-        )
-    };
-    // The first two fetches fail. Meanwhile, the broker closes the connection instead of rejecting the token.
-    wait::assert_within("the token is accepted", wait::SOON, &|| {
+    // `None` if the broker closes the connection, so that the client retries.
+    let is_accepted = |key: &EcdsaKeyPair| {
         let mut client = broker.connect();
         assert_eq!(client.handshake(1, "OAUTHBEARER"), Some(0));
-        let response = client.authenticate(token("k", "kafka").as_bytes());
-        assert!(response.is_none() || client.is_served());
-        response.is_some()
-    });
+        let response = client.authenticate(&bearer_message(key, "kafka"));
+        response.map(|_| client.is_served())
+    };
     wait::assert_within("the broker is ready", wait::SOON, &|| {
         broker.readiness.is_ready()
     });
-    // The provider may have published this key since the last fetch.
-    let mut client = broker.connect();
-    client.handshake(1, "OAUTHBEARER");
-    assert_eq!(client.authenticate(token("new", "kafka").as_bytes()), None);
+    assert_eq!(is_accepted(&key), Some(true));
+    let (rotated, keys) = signing_key();
+    provider.send(keys).unwrap();
+    // On a loaded machine, the fetch can take longer than a login waits.
+    wait::assert_within("the new key is accepted", wait::SOON, &|| {
+        let outcome = is_accepted(&rotated);
+        assert_ne!(outcome, Some(false));
+        outcome.is_some()
+    });
+    assert_ne!(is_accepted(&key), Some(true));
     let mut client = broker.connect();
     client.handshake(1, "OAUTHBEARER");
     // The broker first sends the error details, and then fails the authentication.
-    assert_eq!(
-        client.authenticate(token("k", "others").as_bytes()),
-        Some(0)
-    );
+    let message = bearer_message(&rotated, "others");
+    assert_eq!(client.authenticate(&message), Some(0));
     assert_eq!(client.authenticate(b"\x01"), Some(58));
     assert_eq!(client.next_frame(), None);
 }

@@ -21,6 +21,8 @@ pub struct KeySchedule {
     pub max_backoff_ms: u64,
     requested_at: Option<Tick>,
     failures: u32,
+    /// No token triggered the last fetch, so that fetch does not count against the rate limit.
+    was_periodic: bool,
 }
 
 impl KeySchedule {
@@ -31,6 +33,7 @@ impl KeySchedule {
             max_backoff_ms,
             requested_at: None,
             failures: 0,
+            was_periodic: false,
         }
     }
 
@@ -40,6 +43,7 @@ impl KeySchedule {
             return 0;
         };
         let pause_ms = match self.failures {
+            0 if lacks_key && self.was_periodic => 0,
             0 if lacks_key => MIN_REFRESH_INTERVAL_MS.min(self.every_ms),
             0 => self.every_ms,
             failures => {
@@ -52,6 +56,12 @@ impl KeySchedule {
             .0
             .saturating_add(pause_ms)
             .saturating_sub(now.0)
+    }
+
+    /// Records whether a token has triggered the fetch that starts now.
+    #[doc(hidden)]
+    pub fn on_request(&mut self, lacks_key: bool) {
+        self.was_periodic = !lacks_key;
     }
 
     pub fn on_answer(&mut self, now: Tick, is_good: bool) {
@@ -74,17 +84,29 @@ pub struct UnknownKeys {
 
 impl UnknownKeys {
     pub fn on_fetched(&mut self, started_at: Tick) {
+        // A provider may reuse a key id, so only the fetch that follows a token decides about it.
+        let previous = self.fetched_at;
+        self.first_seen.retain(|_, seen| Some(*seen) > previous);
         self.fetched_at = self.fetched_at.max(Some(started_at));
     }
 
-    /// Notes a key that is not in the key set. Returns whether the set has been fetched since a token first referred to that key.
+    /// Notes the key of a token that the key set does not verify. Returns whether the set has been fetched since a token first referred to that key,
+    /// and too recently to fetch it again.
     pub fn is_unpublished(&mut self, key_id: Option<&str>, now: Tick) -> bool {
         let hash = Sha256::digest(key_id.unwrap_or_default().as_bytes()).to_vec();
         if self.first_seen.len() >= MAX_UNKNOWN_KEYS && !self.first_seen.contains_key(&hash) {
             // A forgotten key only waits for one more fetch.
             self.first_seen.pop_first();
         }
-        Some(*self.first_seen.entry(hash).or_insert(now)) <= self.fetched_at
+        let first_seen = self.first_seen.entry(hash).or_insert(now);
+        let Some(fetched_at) = self.fetched_at.filter(|at| *first_seen <= *at) else {
+            return false;
+        };
+        let is_recent = now.0.saturating_sub(fetched_at.0) < MIN_REFRESH_INTERVAL_MS;
+        if !is_recent {
+            *first_seen = now;
+        }
+        is_recent
     }
 }
 
@@ -111,6 +133,17 @@ mod tests {
     }
 
     #[test]
+    fn only_triggered_fetches_count_against_the_rate_limit() {
+        let mut schedule = KeySchedule::new(60_000, 100, 1000);
+        for (lacks_key, expected) in [(false, 0), (true, MIN_REFRESH_INTERVAL_MS)] {
+            schedule.on_request(lacks_key);
+            schedule.on_answer(Tick(5), true);
+            assert_eq!(schedule.wait_ms(Tick(5), true), expected);
+            assert_eq!(schedule.wait_ms(Tick(5), false), 60_000);
+        }
+    }
+
+    #[test]
     fn only_a_later_fetch_shows_that_a_key_is_unpublished() {
         let mut unknown = UnknownKeys::default();
         assert!(!unknown.is_unpublished(Some("a"), Tick(10)));
@@ -118,8 +151,13 @@ mod tests {
         assert!(!unknown.is_unpublished(Some("a"), Tick(20)));
         unknown.on_fetched(Tick(21));
         assert!(unknown.is_unpublished(Some("a"), Tick(30)));
+        assert!(!unknown.is_unpublished(Some("a"), Tick(21 + MIN_REFRESH_INTERVAL_MS)));
+        unknown.on_fetched(Tick(20_000));
+        assert!(unknown.is_unpublished(Some("a"), Tick(20_001)));
+        unknown.on_fetched(Tick(20_002));
+        assert!(!unknown.is_unpublished(Some("a"), Tick(20_003)));
         for id in 0..2 * MAX_UNKNOWN_KEYS {
-            assert!(!unknown.is_unpublished(Some(&id.to_string()), Tick(30)));
+            assert!(!unknown.is_unpublished(Some(&id.to_string()), Tick(20_003)));
         }
         assert_eq!(unknown.first_seen.len(), MAX_UNKNOWN_KEYS);
     }

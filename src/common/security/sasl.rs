@@ -89,7 +89,7 @@ const NO_SERVER: Refusal = Refusal::quiet("the peer is not a node of this cluste
 pub const SHOWS_OLD_KEY: Refusal = Refusal::quiet(
     "the peer authenticated with the shared key of earlier releases, which is not accepted once both nodes have per-node keys",
 );
-/// The token may be valid, so the client must be able to retry.
+/// The token may be valid, so the client must be able to retry. The step can be repeated.
 pub const AWAITS_KEY: Refusal = Refusal::quiet(
     "the token's verification key has not been fetched from the identity provider yet; the client can retry",
 );
@@ -247,6 +247,7 @@ impl Login {
                 ))?;
                 self.claimed = bearers.claimed(response.token);
                 if bearers.awaits_key(response.token) {
+                    self.state = State::First;
                     return Err(AWAITS_KEY);
                 }
                 match check_bearer(bearers, response.token) {

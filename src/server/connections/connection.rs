@@ -359,8 +359,8 @@ impl Connection {
                 timer.on_turn();
             }
             self.share_thread().await;
-            let started = step_clock::recent();
-            match self.start_next().await {
+            let mut started = step_clock::recent();
+            match self.start_next(&mut started).await {
                 Ok(true) => self.thread_time.add(step_clock::recent() - started),
                 Ok(false) => break,
                 Err(refused) => self.refused = Some(refused),
@@ -368,14 +368,14 @@ impl Connection {
         }
     }
 
-    /// Returns whether a complete frame was available.
-    async fn start_next(&mut self) -> Result<bool, Closed> {
+    /// Returns whether a complete frame was available. Advances `started` if a login has to wait, because that is not thread time.
+    async fn start_next(&mut self, started: &mut Instant) -> Result<bool, Closed> {
         if let Some(timer) = &mut self.timer {
             timer.set_queued(false);
         }
         self.check_length()?;
         let Some(Frame {
-            bytes: frame,
+            bytes: mut frame,
             lease,
         }) = self.inbox.next_frame()
         else {
@@ -387,20 +387,26 @@ impl Connection {
         self.set_forwarded_aside();
         self.acks_zero.on_request(&frame);
         let len = frame.len();
-        let frame = match self
-            .login
-            .on_frame(&self.node, self.transport.peer, frame)?
-        {
-            FrameOutcome::Request(frame) => frame,
-            FrameOutcome::Answered(answered) => {
-                if let Some(is) = answered.is {
-                    self.on_login(is);
+        let frame = loop {
+            match self
+                .login
+                .on_frame(&self.node, self.transport.peer, frame)?
+            {
+                FrameOutcome::Request(frame) => break frame,
+                FrameOutcome::Postponed(wait) => {
+                    frame = wait.await;
+                    *started = step_clock::fresh();
                 }
-                let (api, version) = (answered.api, answered.version);
-                self.pipeline
-                    .start(api, version, len, answered.served)
-                    .await;
-                return answered.refused.map_or(Ok(true), Err);
+                FrameOutcome::Answered(answered) => {
+                    if let Some(is) = answered.is {
+                        self.on_login(is);
+                    }
+                    let (api, version) = (answered.api, answered.version);
+                    self.pipeline
+                        .start(api, version, len, answered.served)
+                        .await;
+                    return answered.refused.map_or(Ok(true), Err);
+                }
             }
         };
         if FlushReport::is_in(&frame) {

@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -243,14 +243,25 @@ impl Access {
     }
 
     /// The user of an OAuth token that a listener accepts. Unsigned tokens are never accepted here.
-    fn oauth_user(&self, token: &str) -> Result<Principal, Refused> {
+    async fn oauth_user(&self, token: &str) -> Result<Principal, Refused> {
         let listeners = self.listeners().ok_or(Refused::WrongToken)?;
-        let authorities = logins(&listeners)
+        let authorities: Vec<_> = logins(&listeners)
             .filter_map(|sasl| sasl.bearers.as_deref())
-            .filter(|authority| !authority.is_unsecured());
-        let mut refused = Refused::WrongToken;
+            .filter(|authority| !authority.is_unsecured())
+            .collect();
+        let (mut waiting, mut waits) = (Vec::new(), Vec::new());
         for authority in authorities {
             if authority.awaits_key(token) {
+                waiting.push(authority);
+                waits.push(authority.wait_for_key(token));
+            } else if let Ok(identity) = check_bearer(authority, token) {
+                return Ok(identity.principal);
+            }
+        }
+        let are_fetched = join_all(waits).await;
+        let mut refused = Refused::WrongToken;
+        for (authority, is_fetched) in waiting.into_iter().zip(are_fetched) {
+            if !is_fetched {
                 refused = Refused::TooSoon;
             } else if let Ok(identity) = check_bearer(authority, token) {
                 return Ok(identity.principal);
@@ -357,7 +368,7 @@ impl Access {
             Shown::Basic { .. } => return Err(Refused::InTheClear),
             // Do not prompt for a password: the client would send it before learning that this is unsafe.
             _ if !takes_logins => return Err(Refused::NeedsToken),
-            Shown::Bearer(token) => return self.oauth_user(&token),
+            Shown::Bearer(token) => return self.oauth_user(&token).await,
             Shown::Nothing => return Err(Refused::ShowsNothing),
         };
         let known = self.users.get().ok_or(Refused::TooSoon)?;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
@@ -32,7 +33,7 @@ use dohle_protocol::messages::{ApiVersionsRequest, StrBytes};
 use dohle_security::delegation_token::DelegationToken;
 use dohle_security::jaas::PlainUsers;
 use dohle_security::kerberos::INITIAL_TOKEN_TAG;
-use dohle_security::oauth::Bearers;
+use dohle_security::oauth::{Bearers, ClientResponse};
 use dohle_security::peer_login::{End, KnownKeys};
 use dohle_security::sasl::{
     AWAITS_KEY, Accounts, Identity, Mechanism, Refusal, SHOWS_OLD_KEY, Step,
@@ -59,6 +60,8 @@ struct Tokens {
     framed: bool,
     /// The previous login, during re-authentication.
     again: Option<Authenticated>,
+    /// The login has already waited for its token's key.
+    has_waited: bool,
 }
 
 #[derive(Clone)]
@@ -88,6 +91,8 @@ pub enum FrameOutcome {
     /// An ordinary request.
     Request(Bytes),
     Answered(LoginResponse),
+    /// The frame must be handled again once this future returns it, which takes a few seconds at most.
+    Postponed(BoxFuture<'static, Bytes>),
 }
 
 pub struct LoginResponse {
@@ -297,6 +302,7 @@ impl Login {
                 exchange: Exchange::new(SaslMechanism::Gssapi),
                 framed: false,
                 again: None,
+                has_waited: false,
             });
         }
         if matches!(&self.stage, Stage::Tokens(tokens) if !tokens.framed) {
@@ -372,6 +378,7 @@ impl Login {
                     exchange: Exchange::new(mechanism),
                     framed: version > 0,
                     again,
+                    has_waited: false,
                 });
             }
             None => {
@@ -452,6 +459,28 @@ impl Login {
         Ok(stepped)
     }
 
+    /// Postpones the frame if its OAUTHBEARER `message` awaits a key, but only once per login.
+    fn postpone(
+        &mut self,
+        stepped: &Result<Step, Refusal>,
+        frame: &Bytes,
+        message: &[u8],
+    ) -> Option<FrameOutcome> {
+        let (Stage::Tokens(tokens), Err(refusal)) = (&mut self.stage, stepped) else {
+            return None;
+        };
+        if *refusal != AWAITS_KEY || std::mem::replace(&mut tokens.has_waited, true) {
+            return None;
+        }
+        let authority = Arc::clone(self.security.sasl.as_ref()?.bearers.as_ref()?);
+        let token = ClientResponse::parse(message)?.token.to_owned();
+        let frame = frame.clone();
+        Some(FrameOutcome::Postponed(Box::pin(async move {
+            authority.wait_for_key(&token).await;
+            frame
+        })))
+    }
+
     /// Completes the login. Returns the session lifetime to report to the client.
     fn enter(&mut self, identity: &Identity, may_renew: bool) -> Duration {
         let Stage::Tokens(tokens) = &self.stage else {
@@ -492,11 +521,14 @@ impl Login {
         from: SocketAddr,
         frame: Bytes,
     ) -> Result<FrameOutcome, Closed> {
-        let (header, body) = RequestHeader::parse(frame)?;
+        let (header, body) = RequestHeader::parse(frame.clone())?;
         let version = header.api_version;
         let (api, request) =
             api::read::<SaslAuthenticateRequest>(SASL_AUTHENTICATE, version, body)?;
         let stepped = self.step(node, from, &request.auth_bytes)?;
+        if let Some(postponed) = self.postpone(&stepped, &frame, &request.auth_bytes) {
+            return Ok(postponed);
+        }
         let mut response = SaslAuthenticateResponse::default();
         let (mut is, mut refused, mut delay) = (None, None, None);
         match stepped {
@@ -556,9 +588,12 @@ impl Login {
         &mut self,
         node: &Node,
         from: SocketAddr,
-        token: &[u8],
+        token: &Bytes,
     ) -> Result<FrameOutcome, Closed> {
         let step = self.step(node, from, token)?;
+        if let Some(postponed) = self.postpone(&step, token, token) {
+            return Ok(postponed);
+        }
         let step = step.map_err(|refusal| self.login_failure(refusal.why))?;
         if let Some(who) = &step.is {
             self.enter(who, false);

@@ -2,9 +2,10 @@
 //! provider, on the schedule in `common/security/key_schedule.rs`.
 //!
 //! As in Kafka, changes to the file take effect: a removed key is no longer trusted, and deleting the file revokes all keys. If the
-//! file is unreadable or partially written, or the JWKS endpoint does not respond, the previous keys stay in use.
+//! file is unreadable or partially written, or the JWKS endpoint does not return any key, the previous keys stay in use.
 //!
-//! Clients treat a rejection as fatal. A token with an unknown key is therefore rejected only after the endpoint has been asked for that key.
+//! Clients treat a rejection as fatal. A token that no key verifies is therefore rejected only after the endpoint has been asked again, and
+//! its login waits for that. The key id does not decide this, because a provider may reuse ids, or have none.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;
@@ -28,6 +29,8 @@ use dohle_security::user_groups::{GroupClaim, UserGroups};
 use dohle_tls::reload::{Contents, contents};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a login waits for the keys to be fetched.
+const MAX_LOGIN_WAIT: Duration = Duration::from_secs(3);
 /// How often a key file is checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -59,6 +62,8 @@ pub struct Authority {
     /// A token referred to an unknown key.
     lacks_key: AtomicBool,
     refresh_requested: Arc<Notify>,
+    /// Wakes the waiting logins after a successful fetch.
+    fetched: Notify,
     unknown_keys: Mutex<UnknownKeys>,
     /// The last attempt to load the keys failed.
     is_failing: AtomicBool,
@@ -118,6 +123,7 @@ impl Authority {
             keys: ArcSwapOption::empty(),
             lacks_key: AtomicBool::new(false),
             refresh_requested: Arc::default(),
+            fetched: Notify::new(),
             unknown_keys: Mutex::default(),
             is_failing: AtomicBool::new(false),
             schedule: Mutex::new(KeySchedule::new(
@@ -164,10 +170,56 @@ impl Authority {
     fn request_key(&self, token: &Token<'_>) -> bool {
         let keys = self.keys.load();
         let is_unknown = !keys.as_deref().is_some_and(|keys| keys.has(token.key_id()));
-        if is_unknown && !self.lacks_key.swap(true, Ordering::Relaxed) {
-            self.refresh_requested.notify_one();
+        if is_unknown {
+            self.request_refresh();
         }
         is_unknown
+    }
+
+    fn request_refresh(&self) {
+        if !self.lacks_key.swap(true, Ordering::Relaxed) {
+            self.refresh_requested.notify_one();
+        }
+    }
+
+    pub(crate) fn has_key_file(&self) -> bool {
+        matches!(self.source, Source::File(..))
+    }
+
+    /// Whether the JWKS endpoint may have a key for this token that has not been fetched yet. If so, requests an early refresh.
+    fn needs_fetch(&self, token: &Token<'_>) -> bool {
+        let is_verified = || {
+            let keys = self.keys.load();
+            keys.as_deref().is_some_and(|keys| token.is_signed_by(keys))
+        };
+        if !matches!(self.source, Source::Url(_)) || is_verified() {
+            return false;
+        }
+        // If a fetch has ended since the check above, the caller's own verification uses the new keys.
+        let now = monotonic_clock();
+        let is_unpublished = self.unknown_keys.lock().is_unpublished(token.key_id(), now);
+        if !is_unpublished {
+            self.request_refresh();
+        }
+        !is_unpublished
+    }
+
+    /// Waits until the token can be accepted or rejected. Returns false if that takes longer than `MAX_LOGIN_WAIT`.
+    pub(crate) async fn wait_for_key(&self, token: &str) -> bool {
+        let Ok(token) = Token::parse(token) else {
+            return true;
+        };
+        let wait = async {
+            loop {
+                // Created before the check, so that no fetch is missed.
+                let fetched = self.fetched.notified();
+                if !self.needs_fetch(&token) {
+                    break;
+                }
+                fetched.await;
+            }
+        };
+        tokio::time::timeout(MAX_LOGIN_WAIT, wait).await.is_ok()
     }
 
     /// Notified when the next `refresh` may be due earlier than `wait` has returned.
@@ -212,7 +264,7 @@ impl Authority {
         self.keys.load().as_ref().is_some_and(|keys| keys.has(None))
     }
 
-    /// Whether the JWKS endpoint has never returned a key set.
+    /// Whether the JWKS endpoint has never returned a key.
     pub fn awaits_first_keys(&self) -> bool {
         matches!(self.source, Source::Url(_)) && self.keys.load().is_none()
     }
@@ -227,12 +279,14 @@ impl Authority {
         if !self.wait().is_zero() && !self.source.has_changed() {
             return Ok(false);
         }
-        self.lacks_key.store(false, Ordering::Relaxed);
+        let lacks_key = self.lacks_key.swap(false, Ordering::Relaxed);
+        self.schedule.lock().on_request(lacks_key);
         let started_at = monotonic_clock();
         let fetched = self.fetch_now();
         self.is_failing.store(fetched.is_err(), Ordering::Relaxed);
         if fetched.is_ok() {
             self.unknown_keys.lock().on_fetched(started_at);
+            self.fetched.notify_waiters();
         }
         self.schedule
             .lock()
@@ -262,6 +316,9 @@ impl Authority {
         };
         let keys = found.and_then(|json| KeySet::parse(&json).map_err(str::to_owned));
         let keys = keys.map_err(|reason| format!("{from}: {reason}"))?;
+        if !keys.has(None) && !self.has_key_file() {
+            return Err(format!("{from}: the key set contains no usable key"));
+        }
         let is_new = self.keys.load().as_deref() != Some(&keys);
         self.keys.store(Some(Arc::new(keys)));
         Ok(is_new)
@@ -304,22 +361,17 @@ impl Bearers for Authority {
             if keys.is_none() {
                 return Err("the token verification keys have not been loaded yet");
             }
-            self.request_key(&token);
+            if self.has_key_file() {
+                self.request_key(&token);
+            }
         }
         token.check(keys.as_deref(), &self.rules, wall_clock().0)
     }
 
     fn awaits_key(&self, token: &str) -> bool {
-        let (Source::Url(_), Ok(token)) = (&self.source, Token::parse(token)) else {
-            return false;
-        };
-        if !token.is_plausible(&self.rules, wall_clock().0) {
-            return false;
-        }
-        // Lock before reading the keys, so that they are at least as new as the last recorded fetch.
-        let mut unknown_keys = self.unknown_keys.lock();
-        let now = monotonic_clock();
-        self.request_key(&token) && !unknown_keys.is_unpublished(token.key_id(), now)
+        Token::parse(token).is_ok_and(|token| {
+            token.is_plausible(&self.rules, wall_clock().0) && self.needs_fetch(&token)
+        })
     }
 
     fn groups(&self, token: &str) -> Result<UserGroups, Refused> {
@@ -336,6 +388,60 @@ impl Bearers for Authority {
 mod tests {
     use super::*;
     use dohle_base::config::{BrokerConfig, Origin};
+
+    /// Responds to one request with each body.
+    fn authority_of_endpoint(bodies: Vec<&'static str>) -> Authority {
+        use std::io::{Read as _, Write as _};
+        let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}/keys", socket.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for body in bodies {
+                let (mut stream, _) = socket.accept().unwrap();
+                assert!(stream.read(&mut [0; 4096]).unwrap() > 0);
+                let len = body.len();
+                let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {len}\r\n\r\n{body}");
+                stream.write_all(response.as_bytes()).unwrap();
+            }
+        });
+        let mut config = BrokerConfig::default();
+        for (option, value) in [
+            ("sasl.oauthbearer.jwks.endpoint.url", url.as_str()),
+            ("sasl.oauthbearer.expected.audience", "kafka"),
+            ("sasl.oauthbearer.expected.issuer", "me"),
+        ] {
+            config.set_static(option, value, Origin::File).unwrap();
+        }
+        Authority::new(&config, None).unwrap()
+    }
+
+    const ONE_KEY: &str = r#"{"keys":[{"kty":"RSA","n":"AAAA","e":"AQAB"}]}"#;
+
+    #[test]
+    fn an_empty_key_set_from_an_endpoint_keeps_the_previous_keys() {
+        let authority = authority_of_endpoint(vec![ONE_KEY, r#"{"keys":[]}"#]);
+        assert!(authority.refresh().unwrap());
+        authority.request_refresh();
+        assert!(authority.refresh().unwrap_err().contains("no usable key"));
+        assert!(authority.has_key() && !authority.has_current_keys());
+    }
+
+    #[test]
+    fn a_login_waits_for_the_fetch_that_it_triggers() {
+        use futures_util::FutureExt as _;
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_time().build().unwrap();
+        let authority = authority_of_endpoint(vec![ONE_KEY]);
+        // The header is {"alg":"RS256"}, and there are no claims.
+        let mut login = Box::pin(authority.wait_for_key("eyJhbGciOiJSUzI1NiJ9.e30.AAAA"));
+        let mut poll = || {
+            let _entered = runtime.enter();
+            login.as_mut().now_or_never()
+        };
+        assert_eq!(poll(), None);
+        assert!(authority.lacks_key.load(Ordering::Relaxed));
+        assert!(authority.refresh().unwrap());
+        assert_eq!(poll(), Some(true));
+    }
 
     #[test]
     fn a_file_of_keys_is_followed() {

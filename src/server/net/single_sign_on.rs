@@ -252,21 +252,22 @@ impl SingleSignOn {
         let redirect_uri = self.redirect_uri(headers)?;
         let provider = self.provider().await?;
         let redeem = move |this: &Self| this.redeem(&provider, &redirect_uri, attempt, &callback);
-        let (session, user) = self.run_blocking(redeem).await?;
+        let (session, access_token) = self.run_blocking(redeem).await?;
+        let user = self.verify_new(&session, access_token).await?;
         let lifetime_ms = user.expires_ms.saturating_sub(wall_clock().0);
         let mut cookies = cookies.start_session(&session, lifetime_ms)?;
         cookies.push(ended_attempt);
         Ok((user.principal, Redirection { location, cookies }))
     }
 
-    /// Exchanges the authorization code for a verified session. Blocks.
+    /// Exchanges the authorization code for an unverified session and an access token. Blocks.
     fn redeem(
         &self,
         provider: &Provider,
         redirect_uri: &str,
         attempt: Attempt,
         callback: &BTreeMap<String, String>,
-    ) -> Result<(Session, SessionUser), LoginError> {
+    ) -> Result<(Session, Option<String>), LoginError> {
         let client = self.client(redirect_uri);
         let request = provider.token_request(&client, &attempt, callback)?;
         let form = request.form.iter();
@@ -276,16 +277,29 @@ impl SingleSignOn {
             .map_err(|error| unavailable(&request.url, &error))?;
         let tokens = Tokens::parse(&client, response.status, &response.body)?;
         let session = attempt.into_session(tokens.id_token);
-        if self.authority.note_unknown_key(session.id_token()) {
+        if self.authority.has_key_file() && self.authority.note_unknown_key(session.id_token()) {
             self.authority.refresh().map_err(LoginError::Unavailable)?;
         }
-        let user = self.verify(&session)?;
-        if let Some(access_token) = &tokens.access_token {
-            self.authority.with_verifier(client.id, |verifier| {
+        Ok((session, tokens.access_token))
+    }
+
+    async fn verify_new(
+        &self,
+        session: &Session,
+        access_token: Option<String>,
+    ) -> Result<SessionUser, LoginError> {
+        if !self.authority.wait_for_key(session.id_token()).await {
+            let cause = "the ID token's verification key has not been fetched yet; retry later";
+            return Err(LoginError::Unavailable(cause.to_owned()));
+        }
+        let user = self.verify(session)?;
+        if let Some(access_token) = &access_token {
+            let client_id = &self.registration.client_id;
+            self.authority.with_verifier(client_id, |verifier| {
                 verifier.compare_access_token(&user, access_token, wall_clock().0)
             })?;
         }
-        Ok((session, user))
+        Ok(user)
     }
 
     /// Returns the `Set-Cookie` values that end the session.

@@ -154,7 +154,7 @@ impl Connection {
                 continue;
             }
             if has_frame && may_start {
-                self.start_next().await?;
+                self.start_next(&mut Instant::now()).await?;
                 continue;
             }
             let has_unappended = self.unsettled.is_any()
