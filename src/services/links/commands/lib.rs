@@ -445,6 +445,10 @@ fn promote(
             Ok(topic.map(|topic| format!("{topic} is not mirrored yet")))
         })?
     };
+    let warned = promotion_warnings(&before, what);
+    for warning in &warned {
+        dohle_command::terminal::eprint_text(&format!("{warning}\n"));
+    }
     let mut path = format!(
         "PUT /links/{}/promotion?topics={}&as_it_is={}&cancel={}",
         percent::encode(name),
@@ -461,12 +465,28 @@ fn promote(
         return Ok(());
     }
     let mut link = wait(config, name, |link| waiting(link, what))?;
+    for topic in &mut link.topics {
+        topic.troubles.retain(|trouble| !warned.contains(trouble));
+    }
     print_warnings(&mut link);
     print_text(&promoted(&before, &link, what));
     if what.group.is_empty() || !what.topic.is_empty() {
         dohle_command::terminal::eprint_text(&differing_defaults(config, name).unwrap_or_default());
     }
     Ok(())
+}
+
+/// The warnings to print before a promotion is requested, because it cannot be undone.
+fn promotion_warnings(link: &LinkStatus, what: &Promotion) -> Vec<String> {
+    let topics = link
+        .topics
+        .iter()
+        .filter(|topic| !what.cancel && what.selects_topic(&topic.name));
+    let troubles = topics.flat_map(|topic| &topic.troubles);
+    troubles
+        .filter(|trouble| trouble.starts_with(WARNING))
+        .cloned()
+        .collect()
 }
 
 /// One line for each inherited default that differs from this cluster's.

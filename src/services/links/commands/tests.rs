@@ -139,6 +139,27 @@ fn the_table_uses_the_manuals_terms_and_json_preserves_the_released_ones() {
 }
 
 #[test]
+fn a_promotion_first_warns_about_the_topics_that_it_selects() {
+    let damaged = |name: &str| TopicStatus {
+        troubles: vec![format!("{WARNING}{name}"), "a note".to_owned()],
+        ..topic(name, "mirrored", Some(0))
+    };
+    let link = LinkStatus {
+        topics: vec![damaged("a"), damaged("b")],
+        ..LinkStatus::default()
+    };
+    let mut what = Promotion {
+        topic: vec!["b".to_owned()],
+        group: Vec::new(),
+        as_it_is: false,
+        cancel: false,
+    };
+    assert_eq!(promotion_warnings(&link, &what), ["warning: b"]);
+    what.cancel = true;
+    assert!(promotion_warnings(&link, &what).is_empty());
+}
+
+#[test]
 fn json_has_the_messages_that_follow_the_table() {
     let damaged = TopicStatus {
         troubles: vec!["damaged".to_owned()],
