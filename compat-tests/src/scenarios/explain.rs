@@ -229,6 +229,11 @@ fn copying(asker: &Asker) -> Result<()> {
     )?;
     asker.types("reassign move large --to 1,2")?;
     asker.hears("large", "large-0 is lagging on broker 2")?;
+    wait::soon("the throttle is named", || {
+        Ok(asker
+            .types("explain large")?
+            .contains("broker 2 has follower.replication.throttled.rate=1000"))
+    })?;
     asker.hears("broker 2", "broker 2 is lagging on 1 of")
 }
 

@@ -15,6 +15,7 @@ mod low_space;
 mod memory;
 mod options;
 mod partition;
+mod replication_limits;
 mod retention;
 mod retention_hold;
 mod running;
@@ -39,14 +40,15 @@ pub use damage::{damage_in_partitions, damage_on_brokers};
 pub use dead_letters::dead_letters;
 pub use declared_access::differing_declarations;
 pub use disk::disk_summary;
-pub use disk::{disks, troubled_disks};
-pub use group::{LOOK_FOR, any_group, group, log_starts};
+pub use disk::{disks, probe_disks, probe_troubled_disks, troubled_disks};
+pub use group::{LOOK_FOR, any_group, group, log_starts, with_offset_errors};
 pub use internal_topics::missing_replicas;
 pub use legacy_clients::{legacy_clients, legacy_clients_on};
 pub use low_space::with_low_space;
 pub use memory::{memory, with_admin_only, with_memory};
 pub use options::with_option_differences;
-pub use partition::{partitions, troubled};
+pub use partition::{partitions, probe_partitions, troubled};
+pub use replication_limits::with_replication_limits;
 pub use retention::retention;
 pub use retention_hold::{expiries, is_retention_held, with_retention_hold};
 pub use running::with_running_nodes;
@@ -60,7 +62,9 @@ pub use tiers::{offloading_topics, tier_usages};
 use crate::configs::TOPIC;
 use crate::{Client, ClientError, To};
 use dohle_base::cold::{CollectMap, join_all};
+use dohle_base::error::ErrorCode;
 use dohle_explain::diagnostics::{ClientActivity, Health, Question, TAG, merged};
+use dohle_explain::probes::FailedProbe;
 use dohle_protocol::messages::DescribeClusterRequest;
 
 /// A hanging broker must not block the report on the others.
@@ -73,6 +77,18 @@ pub async fn soon<T>(
     let response = tokio::time::timeout(RESPONSE_TIMEOUT, request).await;
     response
         .map_err(|_| ClientError::Other("timed out waiting for a broker to respond".to_owned()))?
+}
+
+fn failed_probe(broker: i32, error: &ClientError) -> FailedProbe {
+    FailedProbe {
+        broker,
+        error: match error {
+            // A wrong advertised address is refused too.
+            ClientError::Down { address, .. } => format!("{address}: connection refused"),
+            other => other.to_string(),
+        },
+        is_denied: error.code() == Some(ErrorCode::ClusterAuthorizationFailed),
+    }
 }
 
 /// Sends a query (`server/node/peer_requests.rs`). `None` if the broker denies it, or runs Apache Kafka or a release without the query.

@@ -2,6 +2,7 @@
 
 use super::Finding;
 use crate::diagnostics::{Health, Stages};
+use crate::replication_limits::OTHER_CAUSES;
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct BrokerFacts {
@@ -50,7 +51,7 @@ pub fn without_quorum(health: &Health) -> Option<Finding> {
             health.broker
         ),
         evidence: missing,
-        next: "start the missing nodes, or repair the network between the nodes".to_owned(),
+        next: "start the missing nodes, or repair the network between the nodes. If they are running, compare their ensemble.voters, ensemble secrets and TLS options".to_owned(),
     })
 }
 
@@ -65,7 +66,7 @@ pub fn explain(facts: &BrokerFacts) -> Vec<Finding> {
         findings.push(Finding {
             cause: format!("broker {id} is lagging on {lacking} of its {holds} replicas"),
             evidence: vec![format!("these replicas are out of the ISR; partitions led by the broker: {}", facts.leads)],
-            next: "wait for the replicas to catch up and rejoin the ISR; if they never do, the broker's disk or network is too slow, or it cannot reach the leaders' advertised addresses".to_owned(),
+            next: format!("wait for the replicas to catch up and rejoin the ISR; if they never do, the broker's disk or network is too slow, or it cannot reach the leaders' advertised addresses. {OTHER_CAUSES}"),
         });
     }
     let health = facts.health.as_ref();
@@ -153,17 +154,17 @@ fn slow(id: i32, stages: &Stages) -> Option<Finding> {
         (
             each(stages.local_ms),
             "validating records and appending them to the log",
-            "check whether the broker is short of CPU (process_cpu_seconds_total) or its file system is delaying writes",
+            "check whether the broker is short of CPU (process_cpu_seconds_total) or its file system is delaying writes; a topic's compression.type also adds work if it differs from the producer's",
         ),
         (
             disk,
             "waiting for disk flushes",
-            "use a faster disk for log.dirs, or list several disks there to spread the load",
+            "use a faster disk for log.dirs, or list several disks there to spread the load; first check that no low flush.messages or flush.ms forces extra flushes",
         ),
         (
             remote - disk,
             "waiting for slow replicas",
-            "check the followers' disks and network; with replication.transport=bucket, a wait of one upload interval (250 ms by default) is normal",
+            "check the followers' disks and network; with replication.transport=bucket, a wait of one upload interval (250 ms by default) is normal. A raised replica.fetch.min.bytes or a low replica.fetch.max.bytes on the followers has the same effect",
         ),
         (
             each(stages.queue_ms),

@@ -30,7 +30,7 @@ pub fn explain(broker: i32, clock: &UnconfirmedClock) -> Finding {
         return Finding {
             cause: format!("no other node has confirmed the clock of broker {broker}"),
             evidence: vec!["the broker deletes nothing by age until another node responds, or for an hour after its start".to_owned()],
-            next: "start the other brokers, or repair the network between the nodes".to_owned(),
+            next: "start the other brokers, or repair the network between the nodes. If they are running, compare their ensemble.voters, ensemble secrets and TLS options".to_owned(),
         };
     };
     let nodes = clock.ahead_of_nodes_ms.iter();

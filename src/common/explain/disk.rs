@@ -120,7 +120,7 @@ fn lost(dir: &DirFacts) -> Finding {
         ),
         evidence: vec!["the log directory is offline".to_owned()],
         next: format!(
-            "check the broker's log for the error, then replace or mount the disk or correct its permissions, and restart broker {broker}; until then, `dohle explain partition` shows which partitions have no leader"
+            "check the broker's log for the error, then replace or mount the disk or correct its permissions, and restart broker {broker}; until then, `dohle explain partition` shows which partitions have no leader. A wrong path in log.dirs has the same effect"
         ),
     }
 }

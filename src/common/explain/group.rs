@@ -422,6 +422,35 @@ fn without_leader(facts: &GroupFacts) -> Option<Finding> {
     })
 }
 
+/// Corrects the claim that partitions have no leader. `errors` has those with a leader that did not return the end offset.
+pub fn add_offset_errors(
+    facts: &GroupFacts,
+    errors: &BTreeMap<TopicPartition, String>,
+    findings: &mut [Finding],
+) {
+    let claim = without_leader(facts);
+    let Some(finding) = findings
+        .iter_mut()
+        .find(|known| Some(&**known) == claim.as_ref())
+    else {
+        return;
+    };
+    for (partition, error) in errors.iter().take(NAMED_PARTITIONS) {
+        finding.evidence.push(format!(
+            "{partition} has a leader, but the request for its end offset failed: {error}"
+        ));
+    }
+    let mut all = facts.partitions.iter();
+    if all.all(|state| state.end[1].is_some() || errors.contains_key(&state.partition)) {
+        let names = partition_names(facts, |state| state.end[1].is_none());
+        finding.cause = format!(
+            "the lag of {} is unknown for {}: cannot query the leader",
+            facts.group,
+            listed(&names)
+        );
+    }
+}
+
 fn not_reading(facts: &GroupFacts) -> Option<Finding> {
     let lag = facts.total_lag();
     let group = &facts.group;
@@ -531,12 +560,16 @@ fn slow_member(facts: &GroupFacts, member: usize, sum: &Progress) -> Finding {
         _ => format!("{name} consumes records more slowly than they are produced"),
     };
     let (read, written) = (facts.per_second(sum.read), facts.per_second(sum.written));
+    let mut evidence = vec![format!(
+        "consumed: {read} records/s, produced: {written} records/s, lag: {}",
+        sum.lag
+    )];
+    if fetches.is_none() {
+        evidence.push("cannot rule out a quota (`dohle quotas list`), because the brokers' reports on this member are unavailable".to_owned());
+    }
     Finding {
         cause,
-        evidence: vec![format!(
-            "consumed: {read} records/s, produced: {written} records/s, lag: {}",
-            sum.lag
-        )],
+        evidence,
         next: "speed up the consumer's record processing, or add members (up to one per partition)"
             .to_owned(),
     }

@@ -1,6 +1,7 @@
 //! Diagnoses a partition that has no leader or is under-replicated.
 
 use super::{Finding, listed};
+use crate::replication_limits::OTHER_CAUSES;
 use dohle_base::types::TopicPartition;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +22,7 @@ pub struct PartitionFacts {
 }
 
 impl PartitionFacts {
-    fn is_broker_live(&self, broker: &i32) -> bool {
+    pub(crate) fn is_broker_live(&self, broker: &i32) -> bool {
         self.alive.contains(broker) && !self.offline.contains(broker)
     }
 
@@ -189,8 +190,8 @@ pub fn explain(facts: &PartitionFacts) -> Vec<Finding> {
         findings.push(Finding {
             cause: format!("{name} is lagging on {}{consequence}", brokers(&copying)),
             evidence: vec![format!("in sync: {}", brokers(&facts.in_sync))],
-            next: "wait for the follower to catch up and rejoin the ISR; if it never does, its disk or network is too slow for the \
-             produce rate, or it cannot reach the leader's advertised address, which `dohle check` on the leader verifies".to_owned(),
+            next: format!("wait for the follower to catch up and rejoin the ISR; if it never does, its disk or network is too slow for the \
+             produce rate, or it cannot reach the leader's advertised address, which `dohle check` on the leader verifies. {OTHER_CAUSES}"),
         });
     }
     findings

@@ -104,6 +104,18 @@ pub fn add_connection_error(id: i32, error: &str, findings: &mut [Finding]) {
     }
 }
 
+/// Qualifies the claims that a broker is down, if the query for running nodes failed for this reason.
+pub fn add_query_error(reason: &str, findings: &mut [Finding]) {
+    for finding in findings {
+        let mut lines = finding.evidence.iter();
+        if finding.cause.contains(" is down: ") || lines.any(|line| line.ends_with(" is down")) {
+            finding.evidence.push(format!(
+                "cannot rule out that the broker is running without this listener or the broker role: {reason}"
+            ));
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -151,6 +163,17 @@ mod tests {
             assert!(partition.contains(word), "{partition}");
             assert!(!partition.contains("is down") && !partition.contains("unclean"));
         }
+    }
+
+    #[test]
+    fn a_failed_query_qualifies_every_claim_of_an_outage() {
+        let mut findings = outage(State::Gone);
+        add_query_error("denied", &mut findings);
+        assert!(
+            findings
+                .iter()
+                .all(|known| known.to_string().contains("denied"))
+        );
     }
 
     #[test]

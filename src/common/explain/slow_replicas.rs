@@ -125,7 +125,7 @@ pub fn explain(reports: &BTreeMap<i32, Report>, is_subject: impl Fn(i32) -> bool
                     .to_owned(),
             ],
         next: format!(
-            "check the disks of broker {id}, and its network connections to the other brokers"
+            "check the disks of broker {id}, and its network connections to the other brokers. A raised replica.fetch.min.bytes or a low replica.fetch.max.bytes on it has the same effect"
         ),
     }));
     findings.extend(obstacles.into_iter().map(|reason| Finding {
@@ -167,7 +167,7 @@ fn unconfirmed(id: i32, count: usize) -> Option<Finding> {
     (count > 0).then(|| Finding {
         cause: format!("broker {id} is the unconfirmed leader of {count} of its partitions, which are unavailable"),
         evidence: vec!["with quorum.acks, a new leader serves clients only after another replica has confirmed its log".to_owned()],
-        next: format!("if this lasts, start the other replicas' brokers, or repair their network connections to broker {id}. If those replicas are lost or damaged, run kafka-leader-election with --election-type unclean, --topic and --partition, which can lose acknowledged records"),
+        next: format!("if this lasts, start the other replicas' brokers, or repair their network connections to broker {id}; `dohle explain` reports a wrong inter-broker listener. If those replicas are lost or damaged, run kafka-leader-election with --election-type unclean, --topic and --partition, which can lose acknowledged records"),
     })
 }
 

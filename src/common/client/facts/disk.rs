@@ -5,33 +5,43 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::BoxFuture;
 
 use super::tiers::is_enabled;
-use super::{number, soon, topic_configs};
+use super::{failed_probe, number, soon, topic_configs};
 use crate::log_position::before_now;
 use crate::{Client, ClientError, When};
 use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::types::TopicPartition;
 use dohle_explain::disk::{DirFacts, TopicFacts};
+use dohle_explain::probes::FailedProbe;
 
 const WEEK_MS: i64 = 604_800_000;
 
 /// The log directories, and facts about the largest topics in the full ones.
 type Disks = (Vec<DirFacts>, BTreeMap<String, TopicFacts>);
 
-/// The directories of all brokers that respond. Fails if none does. Without `sizes`, the potentially long partition lists are omitted.
-async fn dirs(client: &Client, sizes: bool) -> Result<Vec<DirFacts>, ClientError> {
+type Failures = Vec<(i32, ClientError)>;
+
+/// The directories of the brokers that respond, and the errors of the others. Without `sizes`, the potentially long partition lists are omitted.
+async fn dirs(client: &Client, sizes: bool) -> Result<(Vec<DirFacts>, Failures), ClientError> {
     let brokers = client.live_brokers().await?;
     let requests = brokers.into_iter().map(|broker| async move {
         let (id, host) = (broker.node_id.0, broker.host.to_string());
-        soon(dirs_of(client, id, host, sizes)).await
+        (id, soon(dirs_of(client, id, host, sizes)).await)
     });
-    let (mut dirs, mut failed) = (Vec::new(), None);
-    for response in join_all(requests).await {
+    let (mut dirs, mut failed) = (Vec::new(), Vec::new());
+    for (id, response) in join_all(requests).await {
         match response {
             Ok(found) => dirs.extend(found),
-            Err(error) => failed = Some(error),
+            Err(error) => failed.push((id, error)),
         }
     }
-    failed.filter(|_| dirs.is_empty()).map_or(Ok(dirs), Err)
+    Ok((dirs, failed))
+}
+
+fn failed_probes(failed: &[(i32, ClientError)]) -> Vec<FailedProbe> {
+    failed
+        .iter()
+        .map(|(id, error)| failed_probe(*id, error))
+        .collect()
 }
 
 async fn dirs_of(
@@ -67,18 +77,37 @@ async fn dirs_of(
 /// Collects the disk facts for a check of the whole cluster. Partition sizes are requested only if a disk is full. A user without permission gets an
 /// empty result.
 pub fn troubled_disks(client: &Client) -> BoxFuture<'_, Disks> {
+    Box::pin(async move { probe_troubled_disks(client).await.0 })
+}
+
+/// Like `troubled_disks`, but also returns the brokers that could not be queried.
+pub fn probe_troubled_disks(client: &Client) -> BoxFuture<'_, (Disks, Vec<FailedProbe>)> {
     Box::pin(async move {
-        let dirs = dirs(client, false).await.unwrap_or_default();
-        match dirs.iter().any(DirFacts::is_full) {
+        let (dirs, failed) = dirs(client, false).await.unwrap_or_default();
+        let found = match dirs.iter().any(DirFacts::is_full) {
             true => disks(client).await.unwrap_or((dirs, BTreeMap::new())),
             false => (dirs, BTreeMap::new()),
-        }
+        };
+        (found, failed_probes(&failed))
     })
 }
 
+/// Fails if no broker responds.
 pub fn disks(client: &Client) -> BoxFuture<'_, Result<Disks, ClientError>> {
+    Box::pin(async move { Ok(probe_disks(client).await?.0) })
+}
+
+/// Like `disks`, but also returns the brokers that could not be queried.
+pub fn probe_disks(
+    client: &Client,
+) -> BoxFuture<'_, Result<(Disks, Vec<FailedProbe>), ClientError>> {
     Box::pin(async move {
-        let dirs = dirs(client, true).await?;
+        let (dirs, mut failed) = dirs(client, true).await?;
+        if dirs.is_empty()
+            && let Some((_, error)) = failed.pop()
+        {
+            return Err(error);
+        }
         let full = dirs.iter().filter(|dir| dir.is_full());
         let largest: BTreeSet<String> = full
             .flat_map(DirFacts::largest)
@@ -91,7 +120,7 @@ pub fn disks(client: &Client) -> BoxFuture<'_, Result<Disks, ClientError>> {
                 topics.insert(name, facts);
             }
         }
-        Ok((dirs, topics))
+        Ok(((dirs, topics), failed_probes(&failed)))
     })
 }
 

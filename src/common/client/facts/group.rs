@@ -7,11 +7,13 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
+use super::partition::probe_leaders;
 use super::{client_reports, query_diagnostics};
 use crate::log_position::before_now;
 use crate::{Client, ClientError, Group, GroupMember, Reads, To, When};
 use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
+use dohle_explain::Finding;
 use dohle_explain::diagnostics::{ClientActivity, Question, Rebalance};
 use dohle_explain::group::{GroupFacts, MemberFacts, NOT_READY, PartitionFacts, RECENT_MS};
 use dohle_protocol::messages::{ListTransactionsRequest, ProducerId};
@@ -96,6 +98,33 @@ pub fn log_starts<'a>(
         offsets(client, &leaders, When::Start, false)
             .await
             .unwrap_or_default()
+    })
+}
+
+/// Requests the missing end offsets again, to distinguish a failed request from a missing leader.
+pub fn with_offset_errors<'a>(
+    client: &'a Client,
+    group: &'a GroupFacts,
+    mut findings: Vec<Finding>,
+) -> BoxFuture<'a, Vec<Finding>> {
+    let unknown = group
+        .partitions
+        .iter()
+        .filter(|state| state.end[1].is_none());
+    let unknown: Vec<TopicPartition> = unknown.map(|state| state.partition.clone()).collect();
+    Box::pin(async move {
+        if unknown.is_empty() {
+            return findings;
+        }
+        let leaders = client.leaders_of(unknown.iter()).await.unwrap_or_default();
+        let (mut errors, failed) = probe_leaders(client, &leaders).await;
+        for (partition, leader) in leaders {
+            if let Some(probe) = failed.iter().find(|probe| probe.broker == leader) {
+                errors.insert(partition, probe.error.clone());
+            }
+        }
+        dohle_explain::group::add_offset_errors(group, &errors, &mut findings);
+        findings
     })
 }
 

@@ -6,12 +6,14 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
-use super::{number, send_query, soon, topic_configs};
+use super::running::connection_error;
+use super::{failed_probe, number, send_query, soon, topic_configs};
 use crate::{Client, ClientError, Refusal, To, When};
 use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_explain::partition::PartitionFacts;
+use dohle_explain::probes::FailedProbe;
 use dohle_explain::refusals::{RefusingLeader, TAG};
 use dohle_protocol::messages::BrokerId;
 
@@ -20,6 +22,10 @@ const REASONS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a broker refuses clients of a partition that it leads.
 type Reasons = BTreeMap<(TopicPartition, i32), String>;
+
+type Probed = (Vec<PartitionFacts>, Vec<FailedProbe>);
+/// The errors that leaders return instead of end offsets.
+type Refusals = BTreeMap<TopicPartition, String>;
 
 fn ids(brokers: &[BrokerId]) -> Vec<i32> {
     brokers.iter().map(|id| id.0).collect()
@@ -30,6 +36,14 @@ pub fn partitions<'a>(
     client: &'a Client,
     name: &'a str,
 ) -> BoxFuture<'a, Result<Vec<PartitionFacts>, ClientError>> {
+    Box::pin(async move { Ok(probe_partitions(client, name).await?.0) })
+}
+
+/// Like `partitions`, but also returns the leaders that could not be queried.
+pub fn probe_partitions<'a>(
+    client: &'a Client,
+    name: &'a str,
+) -> BoxFuture<'a, Result<Probed, ClientError>> {
     Box::pin(async move {
         let one = name.rsplit_once('-');
         let one = one.and_then(|(topic, index)| Some((topic, index.parse::<i32>().ok()?)));
@@ -54,23 +68,64 @@ pub fn partitions<'a>(
 }
 
 /// Queries each partition's leader, because the metadata does not show every reason why a leader cannot serve requests.
-async fn query_leaders(
-    client: &Client,
-    topic: &str,
-    mut found: Vec<PartitionFacts>,
-) -> Vec<PartitionFacts> {
+async fn query_leaders(client: &Client, topic: &str, mut found: Vec<PartitionFacts>) -> Probed {
     let leaders = found
         .iter()
         .filter_map(|facts| Some((facts.partition.clone(), facts.leader?)));
     let leaders: BTreeMap<TopicPartition, i32> = leaders.collect_map();
-    let ends = soon(client.offsets(&leaders, When::End, false)).await;
-    let mut ends = ends.unwrap_or_default();
+    let (mut refusals, failed) = probe_leaders(client, &leaders).await;
     for facts in &mut found {
-        let refusal = ends.remove(&facts.partition).and_then(Result::err);
-        facts.refusal = refusal.map(|refusal| refusal.to_string());
+        facts.refusal = refusals.remove(&facts.partition);
     }
     let reasons = query_reasons(client, leaders.into_values().collect(), topic).await;
-    with_reasons(found, reasons)
+    (with_reasons(found, reasons), failed)
+}
+
+/// Requests the end offsets from each leader separately, so that one failure hides no other result. Skips partitions without a leader.
+pub(super) async fn probe_leaders(
+    client: &Client,
+    leaders: &BTreeMap<TopicPartition, i32>,
+) -> (Refusals, Vec<FailedProbe>) {
+    let mut by_leader: BTreeMap<i32, BTreeMap<TopicPartition, i32>> = BTreeMap::new();
+    for (partition, &id) in leaders {
+        if id >= 0 {
+            by_leader
+                .entry(id)
+                .or_default()
+                .insert(partition.clone(), id);
+        }
+    }
+    let mut probes = Vec::new();
+    for (id, led) in by_leader {
+        probes.push(async move { (id, soon(probe_leader(client, id, &led)).await) });
+    }
+    let (mut refusals, mut failed) = (Refusals::new(), Vec::new());
+    for (id, response) in join_all(probes).await {
+        match response {
+            Ok(found) => refusals.extend(found),
+            Err(error) => failed.push(failed_probe(id, &error)),
+        }
+    }
+    (refusals, failed)
+}
+
+async fn probe_leader(
+    client: &Client,
+    id: i32,
+    led: &BTreeMap<TopicPartition, i32>,
+) -> Result<Refusals, ClientError> {
+    let (mut refusals, mut may_be_unreachable) = (Refusals::new(), false);
+    for (partition, end) in client.offsets(led, When::End, false).await? {
+        if let Err(refusal) = end {
+            // `offsets` also reports a refused connection with this code.
+            may_be_unreachable |= refusal.code == ErrorCode::LeaderNotAvailable;
+            refusals.insert(partition, refusal.to_string());
+        }
+    }
+    if may_be_unreachable && let Some((_, error)) = connection_error(client, id).await {
+        return Err(error);
+    }
+    Ok(refusals)
 }
 
 /// An empty `topic` selects all topics. Omits brokers that run Apache Kafka or an earlier dohle release.

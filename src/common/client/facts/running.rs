@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
-use super::query_report;
+use super::{failed_probe, send_query};
 use crate::connection::ConnectionError;
 use crate::{Client, ClientError, To};
 use dohle_base::cold::join_all;
@@ -28,9 +28,19 @@ pub fn with_running_nodes<'a>(
         if findings.is_empty() {
             return findings;
         }
-        let reported = query_report::<Vec<RunningNode>>(client, To::Any, TAG);
-        let reported = timeout(RETRY_TIMEOUT, reported).await;
-        let mut nodes = reported.ok().flatten().unwrap_or_default();
+        let query = send_query::<Vec<RunningNode>>(client, To::Any, TAG, Vec::new());
+        let reported = match timeout(RETRY_TIMEOUT, query).await {
+            Ok(Ok(Some(nodes))) => Ok(nodes),
+            Ok(Ok(None)) => Err(
+                "the check requires dohle 0.6, a quorum, and Describe on the cluster".to_owned(),
+            ),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_) => Err("the query timed out".to_owned()),
+        };
+        let mut nodes = reported.unwrap_or_else(|reason| {
+            running::add_query_error(&reason, &mut findings);
+            Vec::new()
+        });
         let mut retries = Vec::new();
         for facts in brokers {
             if facts.state == State::Silent {
@@ -38,10 +48,7 @@ pub fn with_running_nodes<'a>(
             }
         }
         for (id, error) in join_all(retries).await.into_iter().flatten() {
-            let text = match &error {
-                ClientError::Down { address, .. } => format!("{address}: connection refused"),
-                other => other.to_string(),
-            };
+            let text = failed_probe(id, &error).error;
             if is_from_handshake(&error) {
                 let obstacle = Obstacle::Handshake(text);
                 nodes.push(RunningNode { id, obstacle });
@@ -54,7 +61,7 @@ pub fn with_running_nodes<'a>(
     })
 }
 
-async fn connection_error(client: &Client, id: i32) -> Option<(i32, ClientError)> {
+pub(super) async fn connection_error(client: &Client, id: i32) -> Option<(i32, ClientError)> {
     let request = DescribeClusterRequest::default();
     let response = timeout(RETRY_TIMEOUT, client.call(To::Broker(id), &request)).await;
     Some((id, response.ok()?.err()?))

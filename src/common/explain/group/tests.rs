@@ -202,3 +202,22 @@ fn uneven_keys_are_no_fault_of_the_member() {
     );
     assert!(causes[1].starts_with("one member is idle"), "{causes:?}");
 }
+
+#[test]
+fn a_failed_request_is_not_reported_as_a_missing_leader() {
+    let unknown = |index| PartitionFacts {
+        end: [None; 2],
+        ..partition(index, [0, 0], [0, 0], 0)
+    };
+    let errors = BTreeMap::from([(TopicPartition::new("t", 0), "refused".to_owned())]);
+    for (partitions, cause) in [
+        (vec![unknown(0)], "cannot query the leader"),
+        (vec![unknown(0), unknown(1)], "no leader is available"),
+    ] {
+        let facts = group(1, partitions);
+        let mut findings = explain(&facts);
+        add_offset_errors(&facts, &errors, &mut findings);
+        assert!(findings[0].cause.ends_with(cause), "{findings:?}");
+        assert!(findings[0].evidence[0].ends_with("refused"));
+    }
+}

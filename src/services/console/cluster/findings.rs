@@ -28,6 +28,7 @@ use dohle_explain::broker::{self, BrokerFacts};
 use dohle_explain::damage::DamagedReplica;
 use dohle_explain::options::Subject;
 use dohle_explain::partition::{self, PartitionFacts};
+use dohle_explain::probes::with_unchecked_disks;
 use dohle_explain::suspects::Slip;
 use dohle_explain::{Answer, Finding, client, cluster, damage, disk, group, retention};
 use dohle_host::task::spawn_blocking;
@@ -178,10 +179,13 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
         partitions.extend(troubled.into_iter().filter(|facts| facts.leader.is_some()));
     }
     let brokers = facts::query_brokers(&client, brokers).await;
-    let disks = hide_topics(facts::troubled_disks(&client).await, viewer);
+    let (disks, failed) = facts::probe_troubled_disks(&client).await;
+    let disks = hide_topics(disks, viewer);
     let tiered = facts::offloading_topics(&client, &disks.0).await;
     let of_disks = disk::explain(&disks.0, &disks.1, &tiered);
-    let mut findings = cluster::explain(&brokers, &partitions, of_disks);
+    let findings = cluster::explain(&brokers, &partitions, of_disks);
+    let mut findings =
+        facts::with_replication_limits(&client, Some(partitions.as_slice()), findings).await;
     findings.extend(facts::missing_replicas(&client, None).await);
     findings.extend(facts::slow_replicas(&client, None).await);
     findings.extend(facts::differing_declarations(&client).await);
@@ -207,7 +211,10 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
     )
     .await;
     findings.extend(of_services(viewer, Target::Cluster(&brokers), Vec::new()).await?);
-    let answer = Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned());
+    let answer = Answer::of(
+        findings,
+        with_unchecked_disks(cluster::HEALTHY_SUMMARY, &failed),
+    );
     let legacy = facts::legacy_clients_on(&client, &brokers).await;
     Ok(dohle_explain::legacy_clients::add(answer, legacy))
 }
@@ -243,6 +250,7 @@ async fn explain(
             let findings = with_damage(viewer, damaged, findings);
             let target = Target::Broker(found.id);
             let found = [found];
+            let findings = facts::with_replication_limits(&client, None, findings).await;
             let findings = broker::offer_drains(&drainable(state, &found).await?, findings);
             let findings = facts::with_low_space(&client, &found, &[], findings).await;
             let findings = facts::with_clocks(&client, &found, findings).await;
@@ -259,18 +267,7 @@ async fn explain(
             findings.extend(of_services(viewer, target, Vec::new()).await?);
             Ok(Answer::of(findings, all_clear))
         }
-        ["disk"] => {
-            viewer.needs_cluster()?;
-            let (dirs, topics) = hide_topics(facts::disks(&client).await?, viewer);
-            let tiered = facts::offloading_topics(&client, &dirs).await;
-            let findings = disk::explain(&dirs, &topics, &tiered);
-            let mut findings = facts::with_low_space(&client, &[], &dirs, findings).await;
-            findings.extend(of_services(viewer, Target::Disks, Vec::new()).await?);
-            Ok(Answer::of(
-                findings,
-                facts::disk_summary(&client, &dirs).await,
-            ))
-        }
+        ["disk"] => of_disks(viewer).await,
         ["retention", topic] => {
             require_topic(state, viewer, topic)?;
             if !viewer.may_describe_configs(topic) {
@@ -301,6 +298,22 @@ async fn explain(
             words.join(" ")
         ))),
     }
+}
+
+async fn of_disks(viewer: &Viewer) -> Result<Answer, PageError> {
+    viewer.needs_cluster()?;
+    let client = viewer.client()?;
+    let (disks, failed) = facts::probe_disks(&client).await?;
+    let (dirs, topics) = hide_topics(disks, viewer);
+    let tiered = facts::offloading_topics(&client, &dirs).await;
+    let findings = disk::explain(&dirs, &topics, &tiered);
+    let mut findings = facts::with_low_space(&client, &[], &dirs, findings).await;
+    findings.extend(of_services(viewer, Target::Disks, Vec::new()).await?);
+    let mut answer = Answer::of(findings, facts::disk_summary(&client, &dirs).await);
+    for probe in failed {
+        answer.findings.push(probe.finding("its disks"));
+    }
+    Ok(answer)
 }
 
 type Disks = (Vec<disk::DirFacts>, BTreeMap<String, disk::TopicFacts>);
@@ -366,15 +379,24 @@ async fn of_partitions(
     target: &str,
 ) -> Result<Answer, PageError> {
     let client = viewer.client()?;
-    let found = facts::partitions(&client, target).await;
-    let mut found = found.unwrap_or_default();
+    let found = facts::probe_partitions(&client, target).await;
+    let (mut found, failed) = found.unwrap_or_default();
     found.retain(|facts| viewer.may_describe(&facts.partition.topic));
     if found.is_empty() {
         return Err(PageError::NotFound(format!("topic or partition {target}")));
     }
     let findings = found.iter().flat_map(partition::explain).collect();
     let mut findings = facts::with_admin_only(&client, findings).await;
+    for probe in failed {
+        let mut finding = probe.finding("the partitions that it leads");
+        // The error can name an internal address.
+        if !viewer.may_describe_cluster() {
+            finding.evidence.clear();
+        }
+        findings.push(finding);
+    }
     if viewer.may_describe_cluster() {
+        findings = facts::with_replication_limits(&client, Some(found.as_slice()), findings).await;
         findings = facts::with_running_nodes(&client, &[], findings).await;
     }
     let damaged = facts::damage_in_partitions(&client, &found).await;
@@ -411,7 +433,7 @@ async fn of_group(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<A
         facts.held_by =
             holder.filter(|id| viewer.may(Operation::Describe, ResourceType::TransactionalId, id));
     }
-    let findings = match reads {
+    let mut findings = match reads {
         dohle_client::Reads::Partitions => {
             let starts = facts::log_starts(&client, &found).await;
             [group::out_of_range(&found, &starts), group::explain(&found)].concat()
@@ -427,6 +449,9 @@ async fn of_group(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<A
             queue.chain(group::explain_shared(&found)).collect()
         }
     };
+    if viewer.may_describe_cluster() {
+        findings = facts::with_offset_errors(&client, &found, findings).await;
+    }
     let findings = behind_quorum(state, viewer, findings);
     Ok(Answer::of(findings, group::healthy_summary(&found)))
 }

@@ -9,6 +9,7 @@ use dohle_command::terminal::findings::print;
 use dohle_command::terminal::output::{OutputArgs, Rows};
 use dohle_command::terminal::{plain, print_error, println_line, stderr_is_terminal};
 use dohle_explain::diagnostics::ClientActivity;
+use dohle_explain::probes::with_unchecked_disks;
 use dohle_explain::{
     Answer, Finding, broker, client, cluster, damage, disk, group, memory, partition, retention,
 };
@@ -118,26 +119,11 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
                     queue.chain(group::explain_shared(&found)).collect()
                 }
             };
+            let findings = facts::with_offset_errors(client, &found, findings).await;
             Ok(behind_quorum(client, findings, group::healthy_summary(&found)).await)
         }),
         ExplainTarget::Partition { partition } => partitions(&partition, context),
-        ExplainTarget::Broker { id } => report(context, async |client| {
-            let found = facts::broker(client, id).await?;
-            let damaged = facts::damage_on_brokers(client, std::slice::from_ref(&found)).await;
-            let findings = damage::explain(damaged, broker::explain(&found));
-            let found = [found];
-            let findings = broker::offer_drains(&facts::drainable(client, &found).await, findings);
-            let findings = facts::with_low_space(client, &found, &[], findings).await;
-            let findings = facts::with_clocks(client, &found, findings).await;
-            let findings =
-                facts::with_suspects(client, &found, &|slip| slip.node == id, findings).await;
-            let findings = facts::with_running_nodes(client, &found, findings).await;
-            let mut findings = facts::with_stalled_disks(client, &found, findings).await;
-            findings.extend(facts::slow_replicas(client, Some(id)).await);
-            let mut findings = facts::with_memory(client, &found, &|_, _| true, findings).await;
-            findings.extend(Inquiry::new(client, Target::Broker(id)).findings().await);
-            Ok(Answer::of(findings, broker::healthy_summary(id)))
-        }),
+        ExplainTarget::Broker { id } => one_broker(id, context),
         ExplainTarget::Disk => disks(context),
         ExplainTarget::Memory => memory_use(context),
         ExplainTarget::Zones => dohle_zones_commands::explain(context.cluster, context.output),
@@ -177,18 +163,40 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
     }
 }
 
+fn one_broker(id: i32, context: &ExplainContext<'_>) -> Result<(), String> {
+    report(context, async |client| {
+        let found = facts::broker(client, id).await?;
+        let damaged = facts::damage_on_brokers(client, std::slice::from_ref(&found)).await;
+        let findings = damage::explain(damaged, broker::explain(&found));
+        let found = [found];
+        let findings = facts::with_replication_limits(client, None, findings).await;
+        let findings = broker::offer_drains(&facts::drainable(client, &found).await, findings);
+        let findings = facts::with_low_space(client, &found, &[], findings).await;
+        let findings = facts::with_clocks(client, &found, findings).await;
+        let findings =
+            facts::with_suspects(client, &found, &|slip| slip.node == id, findings).await;
+        let findings = facts::with_running_nodes(client, &found, findings).await;
+        let mut findings = facts::with_stalled_disks(client, &found, findings).await;
+        findings.extend(facts::slow_replicas(client, Some(id)).await);
+        let mut findings = facts::with_memory(client, &found, &|_, _| true, findings).await;
+        findings.extend(Inquiry::new(client, Target::Broker(id)).findings().await);
+        Ok(Answer::of(findings, broker::healthy_summary(id)))
+    })
+}
+
 fn disks(context: &ExplainContext<'_>) -> Result<(), String> {
     report(context, async |client| {
-        let (dirs, topics) = facts::disks(client).await?;
+        let ((dirs, topics), failed) = facts::probe_disks(client).await?;
         let tiered = facts::offloading_topics(client, &dirs).await;
         let findings = disk::explain(&dirs, &topics, &tiered);
         let findings = facts::with_low_space(client, &[], &dirs, findings).await;
         let mut findings = facts::with_retention_hold(client, findings).await;
         findings.extend(Inquiry::new(client, Target::Disks).findings().await);
-        Ok(Answer::of(
-            findings,
-            facts::disk_summary(client, &dirs).await,
-        ))
+        let mut answer = Answer::of(findings, facts::disk_summary(client, &dirs).await);
+        answer
+            .findings
+            .extend(failed.iter().map(|probe| probe.finding("its disks")));
+        Ok(answer)
     })
 }
 
@@ -228,10 +236,12 @@ fn all(context: &ExplainContext<'_>) -> Result<(), String> {
 pub(crate) async fn whole_cluster(client: &Client) -> Result<Answer, Failure> {
     let brokers = facts::brokers(client).await?;
     let partitions = facts::troubled(client, TOPICS).await?;
-    let disks = facts::troubled_disks(client).await;
+    let (disks, failed) = facts::probe_troubled_disks(client).await;
     let tiered = facts::offloading_topics(client, &disks.0).await;
     let of_disks = disk::explain(&disks.0, &disks.1, &tiered);
-    let mut findings = cluster::explain(&brokers, &partitions, of_disks);
+    let findings = cluster::explain(&brokers, &partitions, of_disks);
+    let mut findings =
+        facts::with_replication_limits(client, Some(partitions.as_slice()), findings).await;
     findings.extend(facts::missing_replicas(client, None).await);
     findings.extend(facts::slow_replicas(client, None).await);
     findings.extend(facts::differing_declarations(client).await);
@@ -250,7 +260,10 @@ pub(crate) async fn whole_cluster(client: &Client) -> Result<Answer, Failure> {
             .findings()
             .await,
     );
-    let answer = Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned());
+    let answer = Answer::of(
+        findings,
+        with_unchecked_disks(cluster::HEALTHY_SUMMARY, &failed),
+    );
     let answer = facts::with_storage(client, &brokers, answer).await;
     let legacy = facts::legacy_clients_on(client, &brokers).await;
     Ok(dohle_explain::legacy_clients::add(answer, legacy))
@@ -258,8 +271,15 @@ pub(crate) async fn whole_cluster(client: &Client) -> Result<Answer, Failure> {
 
 fn partitions(name: &str, context: &ExplainContext<'_>) -> Result<(), String> {
     report(context, async |client| {
-        let facts = facts::partitions(client, name).await?;
-        let mut findings: Vec<Finding> = facts.iter().flat_map(partition::explain).collect();
+        let (facts, failed) = facts::probe_partitions(client, name).await?;
+        let findings: Vec<Finding> = facts.iter().flat_map(partition::explain).collect();
+        let mut findings =
+            facts::with_replication_limits(client, Some(facts.as_slice()), findings).await;
+        findings.extend(
+            failed
+                .iter()
+                .map(|probe| probe.finding("the partitions that it leads")),
+        );
         findings.extend(facts::missing_replicas(client, Some(name)).await);
         findings.extend(facts::slow_replicas_in(client, &facts).await);
         let findings = facts::with_admin_only(client, findings).await;

@@ -31,7 +31,7 @@ const RULES: [Rule; 9] = [
     Rule {
         cause: "no committer is reachable for",
         evidence: unreachable_committer,
-        next: "check the topic's leaders with `dohle explain TOPIC`, and start any broker that is down",
+        next: "check the topic's leaders with `dohle explain TOPIC`, and start any broker that is down; if all are running, `dohle explain` reports a wrong inter-broker listener",
     },
     Rule {
         cause: "records are late in",
