@@ -11,6 +11,11 @@ pub struct FailedProbe {
 }
 
 impl FailedProbe {
+    pub fn unchecked_disks(&self) -> String {
+        let Self { broker, error, .. } = self;
+        format!("the disks of broker {broker} were not checked: {error}")
+    }
+
     /// `subject` names the missing facts, such as "its disks".
     pub fn finding(&self, subject: &str) -> Finding {
         let id = self.broker;
@@ -31,8 +36,8 @@ impl FailedProbe {
 /// Adds the disks that were not checked to the message for a healthy cluster.
 pub fn with_unchecked_disks(summary: &str, failed: &[FailedProbe]) -> String {
     let mut summary = summary.to_owned();
-    for FailedProbe { broker, error, .. } in failed {
-        summary += &format!("\n  the disks of broker {broker} were not checked: {error}");
+    for probe in failed {
+        summary += &format!("\n  {}", probe.unchecked_disks());
     }
     summary
 }

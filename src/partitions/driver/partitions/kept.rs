@@ -160,7 +160,7 @@ impl Partitions {
             let mut is_short = store.has_kept() && (space.low_inodes().is_some() || lacks_bytes());
             while is_short && let Some(log) = store.evict_kept() {
                 dohle_base::warn!(
-                    dir = %dir.display(), topic_id = %log.topic_id, partition = log.partition.0, bytes = log.bytes(),
+                    dir = %dir.display(), topic_id = %log.topic_id, partition = %log.partition.0, bytes = log.bytes(),
                     "deleted a kept log before the end of its grace period, because the disk is nearly full"
                 );
                 is_short = lacks_bytes();

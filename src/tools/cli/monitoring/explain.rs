@@ -7,9 +7,10 @@ use dohle_client::{Client, facts};
 use dohle_command::connect::{Cluster, Failure};
 use dohle_command::terminal::findings::print;
 use dohle_command::terminal::output::{OutputArgs, Rows};
-use dohle_command::terminal::{plain, print_error, println_line, stderr_is_terminal};
+use dohle_command::terminal::{
+    plain, print_error, print_warning, println_line, stderr_is_terminal,
+};
 use dohle_explain::diagnostics::ClientActivity;
-use dohle_explain::probes::with_unchecked_disks;
 use dohle_explain::{
     Answer, Finding, broker, client, cluster, damage, disk, group, memory, partition, retention,
 };
@@ -260,10 +261,10 @@ pub(crate) async fn whole_cluster(client: &Client) -> Result<Answer, Failure> {
             .findings()
             .await,
     );
-    let answer = Answer::of(
-        findings,
-        with_unchecked_disks(cluster::HEALTHY_SUMMARY, &failed),
-    );
+    for probe in failed.iter().filter(|_| findings.is_empty()) {
+        print_warning(&probe.unchecked_disks());
+    }
+    let answer = Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned());
     let answer = facts::with_storage(client, &brokers, answer).await;
     let legacy = facts::legacy_clients_on(client, &brokers).await;
     Ok(dohle_explain::legacy_clients::add(answer, legacy))

@@ -276,7 +276,7 @@ impl DeletionHook for BeforeDeletion {
             let refused = Vec::from_iter(join_all(notes).await.into_iter().flatten());
             if !refused.is_empty() {
                 dohle_base::warn!(
-                    partitions = refused.len(),
+                    count = refused.len(),
                     "rejected DeleteRecords, because the controller has not recorded the grace period in time"
                 );
             }

@@ -129,6 +129,7 @@ impl Sources {
             .collect();
         let is_chosen = |id: TopicId| match &wanted.id {
             Some(wanted) => *wanted == id.to_string(),
+            None if named.len() == 1 && wanted.name != *name && merged.is_none() => true,
             None => !self.superseded.contains(&id) && Some(id) != merged,
         };
         let mut chosen = named.iter().filter(|topic| is_chosen(topic.0));
