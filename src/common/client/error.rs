@@ -126,7 +126,7 @@ fn unreachable(error: &ConnectionError) -> String {
         }
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
             "the broker closed the connection: the listener may require authentication or a different security.protocol \
-             (--command-config), the node is still waiting to join its cluster, or a limit on connections or request size was reached \
+             (--command-config), the node is still waiting to join its cluster or for OAuth keys, or a limit on connections or request size was reached \
              (see the broker's log)".to_owned()
         }
         _ => io.to_string(),

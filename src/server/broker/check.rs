@@ -223,9 +223,19 @@ pub fn log_dir_warnings(config: &BrokerConfig) -> Vec<String> {
     };
     let dirs = config.log_dirs.iter();
     let errors = dirs.filter_map(|dir| foreign_content(&RealStorage, dir, admitted));
-    errors
-        .map(|error| format!("the node would not start on this machine: {error}"))
-        .collect()
+    let mut warnings = Vec::from_iter(
+        errors.map(|error| format!("the node would not start on this machine: {error}")),
+    );
+    // Kafka's data disks look like dohle's, if its metadata is on another disk.
+    let with = |name: &str| config.log_dirs.iter().find(|dir| dir.join(name).exists());
+    if let (true, Some(dir), None) = (
+        warnings.is_empty(),
+        with("replication-offset-checkpoint"),
+        with(ZAB_DIR),
+    ) {
+        warnings.push(format!("log.dirs: {} has logs, but no directory has dohle's metadata. If they are Apache Kafka data, use another directory, and run `dohle import`", dir.display()));
+    }
+    warnings
 }
 
 /// Compares the voters on disk with the configured ones.

@@ -187,7 +187,7 @@ impl Authority {
     }
 
     /// Whether the JWKS endpoint may have a key for this token that has not been fetched yet. If so, requests an early refresh.
-    fn needs_fetch(&self, token: &Token<'_>) -> bool {
+    fn needs_fetch(&self, token: &Token<'_>, text: &str) -> bool {
         let is_verified = || {
             let keys = self.keys.load();
             keys.as_deref().is_some_and(|keys| token.is_signed_by(keys))
@@ -197,7 +197,8 @@ impl Authority {
         }
         // If a fetch has ended since the check above, the caller's own verification uses the new keys.
         let now = monotonic_clock();
-        let is_unpublished = self.unknown_keys.lock().is_unpublished(token.key_id(), now);
+        // The verdict is about the whole token. A forged one could otherwise get a future key's tokens rejected.
+        let is_unpublished = self.unknown_keys.lock().is_unpublished(Some(text), now);
         if !is_unpublished {
             self.request_refresh();
         }
@@ -205,15 +206,15 @@ impl Authority {
     }
 
     /// Waits until the token can be accepted or rejected. Returns false if that takes longer than `MAX_LOGIN_WAIT`.
-    pub(crate) async fn wait_for_key(&self, token: &str) -> bool {
-        let Ok(token) = Token::parse(token) else {
+    pub(crate) async fn wait_for_key(&self, text: &str) -> bool {
+        let Ok(token) = Token::parse(text) else {
             return true;
         };
         let wait = async {
             loop {
                 // Created before the check, so that no fetch is missed.
                 let fetched = self.fetched.notified();
-                if !self.needs_fetch(&token) {
+                if !self.needs_fetch(&token, text) {
                     break;
                 }
                 fetched.await;
@@ -314,9 +315,16 @@ impl Authority {
             }
             Source::Url(url) => (url_credentials::hide(url), self.fetch(url)),
         };
+        let set = found
+            .as_deref()
+            .ok()
+            .and_then(|json| serde_json::from_str::<serde_json::Value>(json).ok());
+        // A provider that lists only unusable keys has still revoked the previous ones.
+        let revokes =
+            set.is_some_and(|set| set["keys"].get(0).is_some()) && self.keys.load().is_some();
         let keys = found.and_then(|json| KeySet::parse(&json).map_err(str::to_owned));
         let keys = keys.map_err(|reason| format!("{from}: {reason}"))?;
-        if !keys.has(None) && !self.has_key_file() {
+        if !keys.has(None) && !self.has_key_file() && !revokes {
             return Err(format!("{from}: the key set contains no usable key"));
         }
         let is_new = self.keys.load().as_deref() != Some(&keys);
@@ -368,9 +376,9 @@ impl Bearers for Authority {
         token.check(keys.as_deref(), &self.rules, wall_clock().0)
     }
 
-    fn awaits_key(&self, token: &str) -> bool {
-        Token::parse(token).is_ok_and(|token| {
-            token.is_plausible(&self.rules, wall_clock().0) && self.needs_fetch(&token)
+    fn awaits_key(&self, text: &str) -> bool {
+        Token::parse(text).is_ok_and(|token| {
+            token.is_plausible(&self.rules, wall_clock().0) && self.needs_fetch(&token, text)
         })
     }
 

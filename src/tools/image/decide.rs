@@ -242,6 +242,9 @@ impl Node<'_> {
             _ => {
                 let dir = data_dir::choose(wanted, redpanda::is_requested(self), self.container);
                 let is_start = self.command.starts() || self.command.name == "check";
+                let allows_files = self.option("log.dirs.allow.other.files");
+                let is_start =
+                    is_start && !allows_files.is_some_and(|own| own.eq_ignore_ascii_case("true"));
                 let spare = data_dir::spare(self.plan, self.container)
                     .filter(|_| is_start && wanted.is_none() && dir == data_dir::DEFAULT);
                 Ok(spare.map_or(dir, str::to_owned))

@@ -23,8 +23,8 @@ const CUSTOMIZED: &str = "--customized";
 const RUN_INIT_SCRIPTS: &str = r#"set -e; for script; do echo "running init script $script" >&2; if [ -x "$script" ]; then "$script"; else . "$script"; fi; done"#;
 /// The script runs in the shell that becomes the broker, so that it can export variables and set limits.
 const RUN_CUSTOM_SCRIPT: &str = r#"KAFKA_HOME=${KAFKA_HOME:-/opt/kafka}; eval "$CUSTOM_INIT_SCRIPT" && exec "$0" "$@"; echo "CUSTOM_INIT_SCRIPT failed; the broker was not started" >&2; exit 1"#;
-/// Succeeds if the user can write to the directory `$0`, unless that is empty, and can read all files in the other arguments.
-const CHECK_ACCESS: &str = r#"{ [ -z "$0" ] || [ -w "$0" ]; } && { [ $# = 0 ] || find -L "$@" -name lost+found -prune -o -type f -exec head -c 1 {} +; }"#;
+/// Succeeds if the user can write to the directory `$0` and its subdirectories, unless that is empty, and can read all files in the other arguments.
+const CHECK_ACCESS: &str = r#"{ [ -z "$0" ] || { [ -w "$0" ] && for d in "$0"/*/; do [ ! -d "$d" ] || [ -w "$d" ] || [ "$d" = "$0/lost+found/" ] || exit 1; done; }; } && { [ $# = 0 ] || find -L "$@" -name lost+found -prune -o -type f -exec head -c 1 {} +; }"#;
 
 struct Host<'a> {
     command_name: &'a dyn Fn(&str) -> Option<String>,
@@ -211,10 +211,18 @@ fn owner(host: &Host<'_>, dirs: &[String], plan: &Plan) -> Option<(u32, u32)> {
             .status()
             .is_ok_and(|status| status.success())
     };
+    let entries = plan
+        .bucket_dir
+        .iter()
+        .flat_map(fs::read_dir)
+        .flatten()
+        .flatten();
+    let clusters = Vec::from_iter(entries.map(|entry| entry.path().display().to_string()));
     let others = plan
         .reads
         .iter()
         .chain(&plan.bucket_dir)
+        .chain(&clusters)
         .filter_map(owner_of);
     let mut candidates = [(UNPRIVILEGED, UNPRIVILEGED)].into_iter().chain(others);
     if let Some(new_owner) = candidates.find(is_suitable) {

@@ -17,6 +17,8 @@ use dohle_protocol::messages::DescribeClusterRequest;
 
 /// Short, because a hanging broker has already delayed the report, and a timeout adds no information.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer than a broker lets a login wait for its token's key.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Corrects the findings that take a running node to be down. Connects again to those of `brokers` that did not respond, to get the error.
 pub fn with_running_nodes<'a>(
@@ -63,7 +65,7 @@ pub fn with_running_nodes<'a>(
 
 pub(super) async fn connection_error(client: &Client, id: i32) -> Option<(i32, ClientError)> {
     let request = DescribeClusterRequest::default();
-    let response = timeout(RETRY_TIMEOUT, client.call(To::Broker(id), &request)).await;
+    let response = timeout(LOGIN_TIMEOUT, client.call(To::Broker(id), &request)).await;
     Some((id, response.ok()?.err()?))
 }
 
@@ -72,8 +74,10 @@ fn is_from_handshake(error: &ClientError) -> bool {
     match error {
         ClientError::Login { .. } => true,
         ClientError::Connection { error, .. } => match error {
-            // TLS errors have this kind.
-            ConnectionError::Io(io) => io.kind() == ErrorKind::InvalidData,
+            // A TLS error, or a connection that was accepted and then closed.
+            ConnectionError::Io(io) => {
+                matches!(io.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+            }
             other => matches!(other, ConnectionError::Speaks(_)),
         },
         _ => false,
@@ -88,6 +92,7 @@ mod tests {
     fn only_a_response_counts_as_a_failed_handshake() {
         for (kind, expected) in [
             (ErrorKind::InvalidData, true),
+            (ErrorKind::UnexpectedEof, true),
             (ErrorKind::ConnectionReset, false),
             (ErrorKind::TimedOut, false),
         ] {
