@@ -316,7 +316,6 @@ impl<'a> Token<'a> {
         &self.claims
     }
 
-    #[doc(hidden)]
     pub fn is_signed_by(&self, keys: &KeySet) -> bool {
         keys.verifies(&self.header, self.signing_input.as_bytes(), &self.signature)
     }

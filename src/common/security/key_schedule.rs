@@ -59,7 +59,6 @@ impl KeySchedule {
     }
 
     /// Records whether a token has triggered the fetch that starts now.
-    #[doc(hidden)]
     pub fn on_request(&mut self, lacks_key: bool) {
         self.was_periodic = !lacks_key;
     }

@@ -5,7 +5,7 @@
 //! | kind | steps | after a crash between them |
 //! | --- | --- | --- |
 //! | a deleted replica | flush; rename, with the topic id as the UUID; close; describe | the name marks it as kept, and startup describes it |
-//! | trimmed records, a snapshot | flush; link the segments; describe | startup deletes it, and the log still has the segments |
+//! | trimmed records, a snapshot | link the segments; flush them; describe | startup deletes it, and the log still has the segments |
 //!
 //! A restore *adopts* a deleted replica: it changes the topic id in its files, and renames the directory when the new partition is created.
 
@@ -93,6 +93,15 @@ fn write_description(storage: &dyn Storage, dir: &Path, log: &KeptLog) -> io::Re
     file.sync_data()?;
     storage.rename(&dir.join(NEXT_DESCRIPTION), &dir.join(DESCRIPTION))?;
     storage.sync_dir(dir)
+}
+
+/// Flushes the linked files directly. Only the flusher may flush a live log, because it then completes the waiting requests.
+fn sync_segments(storage: &dyn Storage, folder: &Path, kept: &KeptLog) -> io::Result<()> {
+    for segment in kept.segments.iter().filter(|segment| segment.bytes > 0) {
+        let path = folder.join(file_name(segment.offsets.start, ".log"));
+        storage.open(&path, OpenMode::Write)?.sync_data()?;
+    }
+    Ok(())
 }
 
 impl PartitionLog {
@@ -253,7 +262,7 @@ impl ReplicaStore {
         if wanted.is_empty() {
             return Ok(());
         }
-        log.flush_now()?;
+        log.write_tail()?;
         let mut kept = log.describe_range(wanted.clone(), KeptKind::Trimmed, now);
         // Later trims may keep the last segment for longer, so it gets its own directory.
         if let [_, .., last] = &*kept.segments
@@ -284,6 +293,7 @@ impl ReplicaStore {
         };
         kept.offsets.start = shared.log.offsets.start;
         kept.stable = kept.offsets.start;
+        sync_segments(&*self.storage, &shared.path, &kept)?;
         write_description(&*self.storage, &shared.path, &kept)?;
         self.register(shared.path.clone(), kept);
         Ok(())
@@ -291,7 +301,7 @@ impl ReplicaStore {
 
     /// Keeps the log's current records, whatever happens to the log later.
     pub fn keep_snapshot(&self, log: &mut PartitionLog, now: TimestampMs) -> io::Result<KeptLog> {
-        log.flush_now()?;
+        log.write_tail()?;
         let kept = log.describe(KeptKind::Snapshot, now);
         self.link(log, kept.clone()).map(|()| kept)
     }
@@ -307,6 +317,7 @@ impl ReplicaStore {
                 let name = file_name(segment.offsets.start, ".log");
                 storage.link_or_copy(&log.directory().join(&name), &folder.join(&name))?;
             }
+            sync_segments(storage, &folder, &kept)?;
             write_description(storage, &folder, &kept)?;
             storage.sync_dir(self.path())
         };

@@ -141,3 +141,21 @@ fn damage_is_an_error_and_only_unpinned_logs_are_evicted() {
     assert!(store.evict_kept().is_some());
     assert!(!storage.exists(&folder.path) && store.kept_totals() == (0, 1));
 }
+
+/// The flusher skips a log that is durable already, so a producer that waits for it would time out.
+#[test]
+fn keeping_a_live_logs_files_leaves_its_flush_to_the_flusher() {
+    let (_storage, logs, mut log) = filled();
+    let store = &logs.stores()[0];
+    append(&mut log, &batch(30, 1, 50));
+    let durable = log.durable_offset();
+    assert!(durable < log.log_end_offset());
+    log.delete_records_before(Offset(3)).unwrap();
+    let trimmed = Offset(0)..Offset(3);
+    store.keep_trimmed(&mut log, trimmed, NOW).unwrap();
+    store.keep_snapshot(&mut log, NOW).unwrap();
+    assert_eq!(log.durable_offset(), durable);
+    let mut folders = store.kept(None).into_iter();
+    let snapshot = folders.find(|own| own.log.kind == KeptKind::Snapshot);
+    assert_eq!(offsets(&snapshot.unwrap()), Vec::from_iter(3..31));
+}
