@@ -321,7 +321,7 @@ impl Authority {
             .and_then(|json| serde_json::from_str::<serde_json::Value>(json).ok());
         // A provider that lists only unusable keys has still revoked the previous ones.
         let revokes =
-            set.is_some_and(|set| set["keys"].get(0).is_some()) && self.keys.load().is_some();
+            set.is_some_and(|set| set.pointer("/keys/0").is_some()) && self.keys.load().is_some();
         let keys = found.and_then(|json| KeySet::parse(&json).map_err(str::to_owned));
         let keys = keys.map_err(|reason| format!("{from}: {reason}"))?;
         if !keys.has(None) && !self.has_key_file() && !revokes {
