@@ -70,7 +70,7 @@ impl Backup {
             let is_own = |index: &PartitionId| {
                 let partition = kept.partition(*index);
                 partition.is_some_and(|partition| {
-                    // If all have left the cluster, somebody must record the loss.
+                    // If all have left the cluster, the first active broker records the loss.
                     let have_left = partition
                         .in_sync
                         .iter()
