@@ -263,9 +263,10 @@ fn full_disk(_shared: &str) -> Result<()> {
     let minimum = disk.f_bavail * disk.f_frsize / 4 * 3;
     broker.set(&format!("log.dirs.min.free.bytes={minimum}"));
     broker.launch()?;
+    wait::soon("the eviction is logged", || {
+        Ok(fs::read_to_string(broker.log())?.contains("before the end of its grace period"))
+    })?;
     wait_until_gone(&broker)?;
-    let log = fs::read_to_string(broker.log())?;
-    ensure!(log.contains("before the end of its grace period"), "{log}");
     ensure_refused(&broker, "topics restore orders", "because of a full")
 }
 
