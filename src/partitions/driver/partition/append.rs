@@ -225,7 +225,7 @@ impl Partition {
         Ok(Appended { info, commit })
     }
 
-    /// Updates the counters after a leader append, and wakes waiters.
+    /// Updates the counters after a leader append, queues its flush, and wakes waiters.
     pub(super) fn appended(self: &Arc<Self>, state: &mut FlushGuard<'_>, info: &AppendInfo) {
         state.bytes.on_append(info.bytes as u64);
         state.appended_at = Some(dohle_host::step_clock::recent());
@@ -241,6 +241,8 @@ impl Partition {
         if let Some(leading) = state.role.followers_mut() {
             leading.appended(end, all_bytes, info.bytes);
         }
-        self.advance_high_watermark(state);
+        self.queue_flush(state);
+        self.update_high_watermark(state);
+        self.queue_quorum_change(state);
     }
 }

@@ -250,10 +250,7 @@ impl Partition {
     pub(crate) fn end_file_flush(self: &Arc<Self>) {
         let mut state = self.state.lock_during_write();
         state.flush.end_files();
-        if state.usable().is_ok() {
-            let durable = state.config.durable_acks;
-            self.queue_flush(&mut state, durable);
-        }
+        self.queue_flush(&mut state);
     }
 
     /// Writes the log's tail to its segment, without holding the lock.

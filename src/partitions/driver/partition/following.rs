@@ -233,9 +233,8 @@ impl Partition {
     /// Returns a receiver if the log must be flushed before its end offset may be reported to a leader.
     fn request_flush(self: &Arc<Self>, state: &mut FlushGuard<'_>) -> Option<OnDisk> {
         let target = state.log.log_end_offset();
-        let durable = state.config.durable_acks;
-        self.queue_flush(state, durable);
-        let waits = durable && state.log.durable_offset() < target;
+        self.queue_flush_unchecked(state);
+        let waits = state.config.durable_acks && state.log.durable_offset() < target;
         waits.then(|| state.waiters.wait_for(target))
     }
 

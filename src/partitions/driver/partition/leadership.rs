@@ -78,12 +78,14 @@ impl Partition {
         self.on_metadata(&PartitionState::alone(leader, epoch), me, &Arc::default());
     }
 
+    /// Repeats the steps that follow an append, after any other change that can affect them.
     pub(super) fn advance_high_watermark(self: &Arc<Self>, state: &mut FlushGuard<'_>) {
+        self.queue_flush(state);
         self.update_high_watermark(state);
         self.queue_quorum_change(state);
     }
 
-    /// For a caller that proposes the resulting change itself.
+    /// Moves the high watermark, and notifies the requests that wait for it.
     pub(super) fn update_high_watermark(self: &Arc<Self>, state: &mut FlushGuard<'_>) {
         // The offsets of a log in a failed directory cannot be trusted.
         if state.usable().is_err() {
@@ -96,7 +98,6 @@ impl Partition {
         let flushed_bytes = state.bytes.flushed_below(own_progress.durable);
         let durable = state.config.durable_acks;
         state.note_flushed_recovery();
-        self.queue_flush(state, durable);
         if !state.role.leads() {
             state.waiters.complete_commits(own_progress.durable);
             state.waiters.notify_flush_listener();
@@ -165,7 +166,15 @@ impl Partition {
     }
 
     /// Queues a flush of unflushed data if one is required.
-    pub(super) fn queue_flush(self: &Arc<Self>, state: &mut FlushGuard<'_>, durable: bool) {
+    pub(super) fn queue_flush(self: &Arc<Self>, state: &mut FlushGuard<'_>) {
+        if state.usable().is_ok() {
+            self.queue_flush_unchecked(state);
+        }
+    }
+
+    /// Does not check that the log is usable.
+    pub(super) fn queue_flush_unchecked(self: &Arc<Self>, state: &mut FlushGuard<'_>) {
+        let durable = state.config.durable_acks;
         if state.log.durable_offset() >= state.log.log_end_offset() {
             return;
         }

@@ -480,6 +480,7 @@ impl Partition {
                 .changes
                 .move_timer(self, leading.review_at.take(), None);
             state.expire_followers();
+            self.queue_flush(&mut state);
             self.update_high_watermark(&mut state);
         }
     }

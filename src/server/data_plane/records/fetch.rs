@@ -14,7 +14,6 @@ mod expiry_markers;
 mod reader;
 mod session_state;
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -64,6 +63,34 @@ impl HasLength for ResponsePart {
     }
 }
 
+/// The sender of a fetch, according to its replica id.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Caller {
+    Consumer,
+    /// A broker that is repairing its log. It is served like a consumer, but up to the log end.
+    Repair,
+    /// A replica or an observer. `reader` authorizes it for each partition.
+    Follower(NodeId),
+}
+
+impl Caller {
+    fn of(ctx: &RequestContext, replica_id: NodeId) -> Self {
+        match replica_id {
+            NodeId(0..) => Self::Follower(replica_id),
+            id if id == REPAIR_REPLICA_ID && may_replicate(ctx) => Self::Repair,
+            _ => Self::Consumer,
+        }
+    }
+
+    fn is_follower(self) -> bool {
+        matches!(self, Self::Follower(_))
+    }
+}
+
+fn may_replicate(ctx: &RequestContext) -> bool {
+    ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER)
+}
+
 /// How the response treats the fetch session.
 enum Session {
     None,
@@ -84,11 +111,13 @@ pub async fn handle(ctx: RequestContext, body: Bytes) -> Result<Option<Response>
 async fn serve(ctx: &RequestContext, body: Bytes) -> Result<Option<Response>, RequestError> {
     let body_bytes = body.len();
     let (request, unflushed) = FetchRequest::parse_pipelined(body, ctx.version)?;
-    let from_follower = request.replica_id.0 >= 0;
+    let caller = Caller::of(ctx, request.replica_id);
+    let from_follower = caller.is_follower();
     let unflushed = durable_offsets(ctx, unflushed.filter(|_| from_follower))?;
     let unflushed = unflushed.as_ref();
-    let refuse = |code| encode(ctx, failed(code), unflushed.map(|_| [LEVEL].as_slice()));
-    let mut params = params(ctx, &request);
+    let level = unflushed.map(|_| [LEVEL].as_slice());
+    let refuse = |code| encode(ctx, empty_response(code), level).map(Some);
+    let mut params = params(ctx, &request, caller);
     if !ctx.principal.is_server() {
         params.max_wait = long_polls::max_wait(budget(), body_bytes, params.max_wait);
     }
@@ -97,7 +126,7 @@ async fn serve(ctx: &RequestContext, body: Bytes) -> Result<Option<Response>, Re
     if is_paced {
         keep_pace(ctx, &mut params).await;
     }
-    let session_fetch = session_request(ctx, &request);
+    let session_fetch = session_request(ctx, &request, caller);
     let named = named_partitions(&session_fetch);
     let sessions = &ctx.node.fetch_sessions;
     let begun = sessions.lock().begin_fetch(session_fetch, ctx.node.now());
@@ -114,10 +143,11 @@ async fn serve(ctx: &RequestContext, body: Bytes) -> Result<Option<Response>, Re
             (Vec::new(), Session::Continue(session, state))
         }
     };
-    let mut session = InSession::new(ctx, session);
+    let mut session = InSession { ctx, session };
     let reader = Reader {
         ctx,
-        request: &request,
+        caller,
+        rack: &request.rack_id,
         params,
         unflushed,
     };
@@ -132,13 +162,10 @@ async fn serve(ctx: &RequestContext, body: Bytes) -> Result<Option<Response>, Re
     if results.iter().any(Result::is_err) && ctx.may_mistake_leader() {
         ctx.consult_leaders(Exchange::Fetch(&targets, &mut results))
             .await;
-    } else if params.isolation != Isolation::LogEnd {
+    } else if caller == Caller::Consumer {
         reader::refer_to_leader(&targets, &mut results);
     }
-    if params.isolation == Isolation::LogEnd
-        && !from_follower
-        && request.isolation_level == READ_COMMITTED
-    {
+    if caller == Caller::Repair && request.isolation_level == READ_COMMITTED {
         require_aborted(&mut results);
     }
     withhold_above_quota(ctx, &mut results);
@@ -147,12 +174,10 @@ async fn serve(ctx: &RequestContext, body: Bytes) -> Result<Option<Response>, Re
         ctx.pace.lock().on_reply(monotonic_clock(), sent);
     }
     let pipeline = unflushed.map(|_| expiry_markers::field(&request, &targets, &results));
-    let response = session.answer(&targets, results, &request);
+    let response = session.answer(&targets, results, caller, &request.rack_id);
     let mut response = encode(ctx, response, pipeline.as_deref())?;
-    if let Some(response) = &mut response {
-        response.to_follower = from_follower;
-    }
-    Ok(response)
+    response.to_follower = from_follower;
+    Ok(Some(response))
 }
 
 /// A repair that has requested the aborted transactions must not get records without them.
@@ -200,29 +225,25 @@ fn durable_offsets(
     })
 }
 
-fn params<'a>(ctx: &'a RequestContext, request: &FetchRequest) -> FetchParams<'a> {
+fn params<'a>(ctx: &'a RequestContext, request: &FetchRequest, caller: Caller) -> FetchParams<'a> {
     let replica = FetchingReplica {
         node: request.replica_id,
         broker_epoch: request.replica_epoch,
         quotas: &ctx.node.replication_quotas,
     };
-    let is_repair = request.replica_id == REPAIR_REPLICA_ID
-        && ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
     let max_bytes = request.max_bytes.min(ctx.max_fetch_bytes());
     FetchParams {
         max_wait: Duration::from_millis(request.max_wait_ms.max(0) as u64),
         min_bytes: request.min_bytes.clamp(0, max_bytes.max(0)) as usize,
         max_bytes: max_bytes.max(0) as usize,
-        isolation: if request.replica_id.0 >= 0 || is_repair {
-            Isolation::LogEnd
-        } else if request.isolation_level == READ_COMMITTED {
-            Isolation::ReadCommitted
-        } else {
-            Isolation::ReadUncommitted
+        isolation: match (caller, request.isolation_level) {
+            (Caller::Follower(_) | Caller::Repair, _) => Isolation::LogEnd,
+            (Caller::Consumer, READ_COMMITTED) => Isolation::ReadCommitted,
+            (Caller::Consumer, _) => Isolation::ReadUncommitted,
         },
-        any_replica: request.replica_id.0 < 0
+        any_replica: !caller.is_follower()
             && (ctx.version >= FROM_FOLLOWERS_SINCE || ctx.may_mistake_leader()),
-        follower: (request.replica_id.0 >= 0).then_some(replica),
+        follower: caller.is_follower().then_some(replica),
     }
 }
 
@@ -268,12 +289,14 @@ fn topic_key(ctx: &RequestContext, name: &str, id: TopicId) -> FetchTopic {
     }
 }
 
-/// As in Kafka, any negative epoch means unknown.
-fn known(epoch: LeaderEpoch) -> LeaderEpoch {
-    epoch.max(LeaderEpoch::UNKNOWN)
+fn name_and_id(topic: &FetchTopic) -> (&str, TopicId) {
+    match topic {
+        FetchTopic::Name(name) => (&**name, TopicId::ZERO),
+        FetchTopic::Id(id) => ("", *id),
+    }
 }
 
-fn session_request(ctx: &RequestContext, request: &FetchRequest) -> SessionRequest {
+fn session_request(ctx: &RequestContext, request: &FetchRequest, caller: Caller) -> SessionRequest {
     let mut partitions = Vec::new();
     for topic in &request.topics {
         let key = topic_key(ctx, &topic.name, topic.topic_id);
@@ -281,8 +304,9 @@ fn session_request(ctx: &RequestContext, request: &FetchRequest) -> SessionReque
             let requested = FetchPartition {
                 fetch_offset: partition.fetch_offset,
                 max_bytes: partition.max_bytes,
-                current_leader_epoch: known(partition.current_leader_epoch),
-                last_fetched_epoch: known(partition.last_fetched_epoch),
+                // As in Kafka, any negative epoch means unknown.
+                current_leader_epoch: partition.current_leader_epoch.max(LeaderEpoch::UNKNOWN),
+                last_fetched_epoch: partition.last_fetched_epoch.max(LeaderEpoch::UNKNOWN),
                 log_start_offset: partition.log_start_offset,
             };
             partitions.push(((key.clone(), partition.index.0), requested));
@@ -301,7 +325,7 @@ fn session_request(ctx: &RequestContext, request: &FetchRequest) -> SessionReque
         partitions,
         forgotten,
         by_id: ctx.version >= BY_ID_SINCE,
-        from_follower: request.replica_id.0 >= 0,
+        from_follower: caller.is_follower(),
     }
 }
 
@@ -311,28 +335,24 @@ struct InSession<'a> {
     session: Session,
 }
 
-impl<'a> InSession<'a> {
-    fn new(ctx: &'a RequestContext, session: Session) -> Self {
-        Self { ctx, session }
-    }
-
+impl InSession<'_> {
     fn answer(
         mut self,
         targets: &[FetchTarget],
         results: Vec<FetchResult>,
-        request: &FetchRequest,
+        caller: Caller,
+        rack: &str,
     ) -> FetchResponse<ResponsePart> {
         let kind = SessionKind {
             by_id: self.ctx.version >= BY_ID_SINCE,
-            from_follower: request.replica_id.0 >= 0,
+            from_follower: caller.is_follower(),
         };
         let mut answered = Vec::new();
-        let mut response = empty_response();
-        // Follower traffic does not count as client traffic.
-        let reader = (!kind.from_follower).then(|| Arc::clone(&self.ctx.activity));
+        let mut response = empty_response(ErrorCode::None);
         for (target, result) in targets.iter().zip(results) {
-            if let Some(reader) = &reader {
-                count_out(target, &result, reader);
+            // Follower traffic does not count as client traffic.
+            if !caller.is_follower() {
+                count_out(target, &result, &self.ctx.activity);
             }
             if let Ok(partition) = &target.partition {
                 self.ctx.node.metrics.events().emit(|| Event::Read {
@@ -340,7 +360,7 @@ impl<'a> InSession<'a> {
                     error: result.as_ref().err().copied().unwrap_or(ErrorCode::None),
                 });
             }
-            let replacement = apply_hook(self.ctx, request, target, &result);
+            let replacement = apply_hook(self.ctx, caller, rack, target, &result);
             let mut partition = partition_response(target, result);
             partition.records = replacement.map(ResponsePart::Bytes).or(partition.records);
             if self.ctx.version <= 5 && partition.error == ErrorCode::KafkaStorageError {
@@ -364,8 +384,7 @@ impl<'a> InSession<'a> {
                 Session::Continue(session, _) => session.update_partition(&target.key, state),
             };
             if is_included {
-                let partition =
-                    self.add_leader_hint(&mut response.node_endpoints, target, partition, kind);
+                self.add_leader_hint(&mut response.node_endpoints, target, &mut partition, caller);
                 add_partition(&mut response.topics, &target.key.0, partition);
             }
         }
@@ -411,31 +430,25 @@ impl<'a> InSession<'a> {
         &self,
         endpoints: &mut Vec<NodeEndpoint>,
         target: &FetchTarget,
-        mut partition: FetchPartitionResponse<ResponsePart>,
-        kind: SessionKind,
-    ) -> FetchPartitionResponse<ResponsePart> {
+        partition: &mut FetchPartitionResponse<ResponsePart>,
+        caller: Caller,
+    ) {
         let misdirected = matches!(
             partition.error,
             ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch
         );
-        if self.ctx.version >= 16 && misdirected {
-            let (name, id) = match &target.key.0 {
-                FetchTopic::Name(name) => (&**name, TopicId::ZERO),
-                FetchTopic::Id(id) => ("", *id),
-            };
-            if let Some((leader, endpoint)) = self.ctx.current_leader(name, id, partition.index) {
-                partition.current_leader = Some(leader);
-                // A follower already knows its leader's endpoint.
-                if !kind.from_follower
-                    && endpoints
-                        .iter()
-                        .all(|known| known.node_id != endpoint.node_id)
-                {
-                    endpoints.push(endpoint);
-                }
+        let (name, id) = name_and_id(&target.key.0);
+        if self.ctx.version >= 16
+            && misdirected
+            && let Some((leader, endpoint)) = self.ctx.current_leader(name, id, partition.index)
+        {
+            partition.current_leader = Some(leader);
+            let is_listed = |known: &NodeEndpoint| known.node_id == endpoint.node_id;
+            // A follower already knows its leader's endpoint.
+            if !caller.is_follower() && !endpoints.iter().any(is_listed) {
+                endpoints.push(endpoint);
             }
         }
-        partition
     }
 }
 
@@ -456,10 +469,7 @@ fn add_partition(
     topic: &FetchTopic,
     partition: FetchPartitionResponse<ResponsePart>,
 ) {
-    let (name, topic_id) = match topic {
-        FetchTopic::Name(name) => (&**name, TopicId::ZERO),
-        FetchTopic::Id(id) => ("", *id),
-    };
+    let (name, topic_id) = name_and_id(topic);
     match topics.last_mut() {
         Some(last) if last.topic_id == topic_id && last.name.as_str() == name => {
             last.partitions.push(partition);
@@ -521,19 +531,17 @@ fn partition_response(
 /// Passes a slice to the `FetchHook`, and returns any bytes that replace it.
 fn apply_hook(
     ctx: &RequestContext,
-    request: &FetchRequest,
+    caller: Caller,
+    rack: &str,
     target: &FetchTarget,
     result: &FetchResult,
 ) -> Option<Bytes> {
-    let (hook, follower) = (ctx.node.hooks.fetch()?, request.replica_id);
-    let (partition, slice) = (
-        target.partition.as_ref().ok()?,
-        result.as_ref().ok()?.slice.as_ref()?,
-    );
-    if follower.0 < 0 {
-        ctx.count_consumed(&request.rack_id, partition, slice.len as usize);
+    let (hook, partition) = (ctx.node.hooks.fetch()?, target.partition.as_ref().ok()?);
+    let slice = result.as_ref().ok()?.slice.as_ref()?;
+    let Caller::Follower(follower) = caller else {
+        ctx.count_consumed(rack, partition, slice.len as usize);
         return None;
-    }
+    };
     let replacement = ctx
         .principal
         .is_server()
@@ -563,21 +571,13 @@ fn count_out(target: &FetchTarget, result: &FetchResult, reader: &Activity) {
     counters.messages_out.fetch_add(messages, Ordering::Relaxed);
 }
 
-fn empty_response() -> FetchResponse<ResponsePart> {
+fn empty_response(error: ErrorCode) -> FetchResponse<ResponsePart> {
     FetchResponse {
         throttle_time_ms: 0,
-        error: ErrorCode::None,
+        error,
         session_id: 0,
         topics: Vec::new(),
         node_endpoints: Vec::new(),
-    }
-}
-
-/// A response that rejects the whole fetch.
-fn failed(code: ErrorCode) -> FetchResponse<ResponsePart> {
-    FetchResponse {
-        error: code,
-        ..empty_response()
     }
 }
 
@@ -585,7 +585,7 @@ fn encode(
     ctx: &RequestContext,
     mut response: FetchResponse<ResponsePart>,
     pipeline: Option<&[u8]>,
-) -> Result<Option<Response>, RequestError> {
+) -> Result<Response, RequestError> {
     ctx.node.metrics.replied_error(KEY, response.error);
     let mut records = 0;
     for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
@@ -610,5 +610,5 @@ fn encode(
         .collect();
     let mut response = Response::new(parts);
     response.rest_ms = rest_ms;
-    Ok(Some(response))
+    Ok(response)
 }

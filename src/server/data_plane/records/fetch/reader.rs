@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::{Caller, may_replicate};
 use crate::RequestContext;
 use dohle_base::config::ReplicaSelector;
 use dohle_base::error::ErrorCode;
@@ -13,13 +14,12 @@ use dohle_partition_driver::partition::Partition;
 use dohle_partition_driver::session_watch::{Read, SessionFetch, SessionWatch};
 use dohle_partition_logic::fetch_session::{FetchKey, FetchPartition, FetchSession, FetchTopic};
 use dohle_protocol::durable_offsets::DurableOffsets;
-use dohle_protocol::fetch::FetchRequest;
-use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
 pub(super) struct Reader<'a> {
     pub(super) ctx: &'a RequestContext,
-    pub(super) request: &'a FetchRequest,
+    pub(super) caller: Caller,
+    pub(super) rack: &'a str,
     pub(super) params: FetchParams<'a>,
     pub(super) unflushed: Option<&'a DurableOffsets>,
 }
@@ -77,24 +77,25 @@ impl Reader<'_> {
     }
 
     fn locator(&self) -> impl Fn(FetchKey, FetchPartition) -> FetchTarget {
-        let (ctx, rack, replica) = (self.ctx, rack_of(self.request), self.request.replica_id);
-        let may_mistake_leader = replica.0 < 0 && ctx.may_mistake_leader();
+        let (ctx, caller) = (self.ctx, self.caller);
+        let rack = (!caller.is_follower() && !self.rack.is_empty()).then_some(self.rack);
+        let may_mistake_leader = !caller.is_follower() && ctx.may_mistake_leader();
         move |key, request| {
-            let partition = locate(ctx, &key, replica)
-                .and_then(|found| follower_of(ctx, found, replica, &request))
+            let partition = locate(ctx, &key, caller)
+                .and_then(|found| follower_of(ctx, found, caller, &request))
                 .and_then(|found| match rack {
                     Some(_) => require_in_sync(ctx, found),
                     None if may_mistake_leader => require_proxy(ctx, found, request.fetch_offset),
                     None => Ok(found),
                 });
             if let Ok(found) = &partition
-                && replica.0 < 0
+                && !caller.is_follower()
                 && request.fetch_offset.0 > 0
             {
                 ctx.activity.positions.add(&found.topic, found.topic_id);
             }
             FetchTarget {
-                preferred: nearest(ctx, &rack, &partition, request.fetch_offset),
+                preferred: nearest(ctx, rack, &partition, request.fetch_offset),
                 partition,
                 key,
                 request,
@@ -113,20 +114,6 @@ pub(super) fn refer_to_leader(targets: &[FetchTarget], results: &mut [FetchResul
             *code = ErrorCode::NotLeaderOrFollower;
         }
     }
-}
-
-/// A replica needs ClusterAction, and may then read every topic.
-fn may_read(ctx: &RequestContext, topic: &str, replica: NodeId) -> bool {
-    if replica.0 >= 0 {
-        return ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
-    }
-    ctx.authorize(Operation::Read, ResourceType::Topic, topic)
-}
-
-/// The rack that a consumer reports.
-fn rack_of(request: &FetchRequest) -> Option<String> {
-    let consumer = request.replica_id.0 < 0 && !request.rack_id.is_empty();
-    consumer.then(|| request.rack_id.to_string())
 }
 
 /// Sends a consumer back to the leader once the follower that it was redirected to has left the ISR. Observers are never in the ISR.
@@ -164,11 +151,11 @@ fn require_proxy(
 
 fn nearest(
     ctx: &RequestContext,
-    rack: &Option<String>,
+    rack: Option<&str>,
     partition: &Result<Arc<Partition>, ErrorCode>,
     offset: Offset,
 ) -> Option<NodeId> {
-    let (rack, partition) = (rack.as_ref()?, partition.as_ref().ok()?);
+    let (rack, partition) = (rack?, partition.as_ref().ok()?);
     let image = ctx.node.peek_metadata();
     let aware = ctx.node.config().replica_selector_class == ReplicaSelector::RackAware
         || ctx
@@ -181,7 +168,7 @@ fn nearest(
             broker.is_active()
                 && (aware && isr.contains(&node) || broker.observes || node == ctx.node.id)
         };
-        let near = |broker: &BrokerRegistration| broker.rack.as_ref() == Some(rack);
+        let near = |broker: &BrokerRegistration| broker.rack.as_deref() == Some(rack);
         let broker = image.broker(node);
         broker.is_some_and(|broker| serves(broker) && near(broker))
     })
@@ -190,25 +177,21 @@ fn nearest(
 fn locate(
     ctx: &RequestContext,
     key: &FetchKey,
-    replica: NodeId,
+    caller: Caller,
 ) -> Result<Arc<Partition>, ErrorCode> {
-    let (topic, index) = key;
-    let index = PartitionId(*index);
-    let partition = match topic {
-        FetchTopic::Name(name) => {
-            if !may_read(ctx, name, replica) {
-                return Err(ErrorCode::TopicAuthorizationFailed);
-            }
-            ctx.node.partition_by_name(name, index)?
-        }
-        FetchTopic::Id(id) => {
-            let partition = ctx.node.partition_by_id(*id, index)?;
-            if !may_read(ctx, &partition.topic, replica) {
-                return Err(ErrorCode::TopicAuthorizationFailed);
-            }
-            partition
-        }
+    let may_read = |topic: &str| match caller {
+        Caller::Follower(_) => may_replicate(ctx),
+        _ => ctx.authorize(Operation::Read, ResourceType::Topic, topic),
     };
+    let (topic, index) = (&key.0, PartitionId(key.1));
+    let partition = match topic {
+        FetchTopic::Name(name) if may_read(name) => ctx.node.partition_by_name(name, index)?,
+        FetchTopic::Name(_) => return Err(ErrorCode::TopicAuthorizationFailed),
+        FetchTopic::Id(id) => ctx.node.partition_by_id(*id, index)?,
+    };
+    if matches!(topic, FetchTopic::Id(_)) && !may_read(&partition.topic) {
+        return Err(ErrorCode::TopicAuthorizationFailed);
+    }
     crate::audit::topic_access(ctx, Operation::Read, &partition.topic);
     Ok(partition)
 }
@@ -217,12 +200,12 @@ fn locate(
 fn follower_of(
     ctx: &RequestContext,
     partition: Arc<Partition>,
-    replica: NodeId,
+    caller: Caller,
     requested: &FetchPartition,
 ) -> Result<Arc<Partition>, ErrorCode> {
-    if replica.0 < 0 {
+    let Caller::Follower(replica) = caller else {
         return Ok(partition);
-    }
+    };
     let image = ctx.node.peek_metadata();
     let state = image.partition(&partition.topic, partition.index);
     let epoch = requested.current_leader_epoch;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::checks::{Refusal, authorize_topic, check_batch, reject_request};
-use super::commit::{Committing, Uncommitted, Waiting};
+use super::commit::{Uncommitted, Waiting};
 use super::{ACKS_ALL, Pending, RequestOptions, run_appends, take_turn};
 use crate::RequestContext;
 use crate::records::forwarded_produce::RequestIndex;
@@ -64,23 +64,21 @@ pub(super) fn append_all(
                     let before = before.map(|code| ProducePartitionResponse::failed(index, code));
                     let rejection = before.or(pending.verdicts.rejections.remove(&place));
                     let summary = pending.verdicts.summaries.get(&place).copied();
-                    let appended = match (&name, rejection) {
+                    let appending = match (&name, rejection) {
                         (Ok(_), Some(rejection)) => Err(rejection),
                         (Ok(name), None) => {
                             let topic = (*name, topic_id);
-                            append(ctx, topic, produced, summary.as_ref(), options, now).and_then(
-                                |appending| pending.defer(appending, place, index, summary),
-                            )
+                            append(ctx, topic, produced, summary.as_ref(), options, now)
                         }
                         (Err(code), _) => Err(ProducePartitionResponse {
                             error_message: message.clone().map(StrBytes::from_string),
                             ..ProducePartitionResponse::failed(index, *code)
                         }),
                     };
-                    if let (Some(batch), Err(refused)) = (batch, &appended) {
+                    if let (Some(batch), Err(refused)) = (batch, &appending) {
                         ctx.refused.refused(target, batch, refused.error);
                     }
-                    answer_of(appended, at, partition, &mut pending.committing)
+                    pending.track(appending, place, index, summary)
                 })
                 .collect();
             ProduceTopicResponse {
@@ -98,59 +96,45 @@ pub(super) fn append_all(
 }
 
 impl Pending {
-    /// For a batch that is appended later, returns a placeholder without an error code.
-    fn defer(
+    /// Records the work that remains for a batch, and returns its provisional response.
+    fn track(
         &mut self,
-        appending: Appending,
+        appending: Result<Appending, ProducePartitionResponse>,
         place: RequestIndex,
         index: PartitionId,
         summary: Option<RecordSummary>,
-    ) -> Result<AppendedPartition, ProducePartitionResponse> {
+    ) -> ProducePartitionResponse {
         match appending {
-            Appending::Appended(appended) => return Ok(appended),
-            Appending::Postponed(unverified, records) => self.postponed.push(DeferredBatch {
+            Err(response) | Ok(Appending::Appended(response, None)) => return response,
+            Ok(Appending::Appended(response, Some(commit))) => {
+                self.committing.push(Waiting {
+                    topic: place.0,
+                    partition: place.1,
+                    commit,
+                });
+                return response;
+            }
+            Ok(Appending::Postponed(unverified, records)) => self.postponed.push(DeferredBatch {
                 place,
                 index,
                 unverified,
                 records,
                 summary,
             }),
-            Appending::Forwarded(batch) => self.forwarded.push((place, batch)),
+            Ok(Appending::Forwarded(batch)) => self.forwarded.push((place, batch)),
         }
-        Err(ProducePartitionResponse::failed(index, ErrorCode::None))
+        // The outcome of the later append replaces this response.
+        ProducePartitionResponse::failed(index, ErrorCode::None)
     }
 }
 
-/// Returns the provisional response, and records the commit that it waits for.
-fn answer_of(
-    appended: Result<AppendedPartition, ProducePartitionResponse>,
-    topic: usize,
-    partition: usize,
-    committing: &mut Committing,
-) -> ProducePartitionResponse {
-    match appended {
-        Ok((response, None)) => response,
-        Ok((response, Some(commit))) => {
-            committing.push(Waiting {
-                topic,
-                partition,
-                commit,
-            });
-            response
-        }
-        Err(response) => response,
-    }
-}
-
-/// The immediate result for a partition's records.
+/// The immediate result for a partition's records, unless they are rejected.
 enum Appending {
-    Appended(AppendedPartition),
+    Appended(ProducePartitionResponse, Option<Uncommitted>),
     /// The records may start a transaction, which must first be verified with its coordinator.
     Postponed(Unverified, Bytes),
     Forwarded(ForwardedBatch),
 }
-
-type AppendedPartition = (ProducePartitionResponse, Option<Uncommitted>);
 
 fn append(
     ctx: &RequestContext,
@@ -194,7 +178,7 @@ fn append(
     }
     let outcome = append_now(ctx, &partition, (&records, summary), acks, now);
     count_append(ctx, &partition, records.len(), outcome.as_ref().err());
-    outcome.map(Appending::Appended)
+    outcome
 }
 
 /// Verifies the postponed partitions with the transaction coordinator, and appends to those that pass.
@@ -210,13 +194,8 @@ pub(super) async fn append_postponed(
     let verified = transactional_produce::verify(ctx, transactional_id, &postponed).await;
     let _memory = decompression::lease(ctx, pending.decompression_bytes).await;
     run_appends(take_turn(ctx, pending).await, postponed.len(), || {
-        append_verified(
-            ctx,
-            acks,
-            postponed.into_iter().zip(verified),
-            response,
-            &mut pending.committing,
-        );
+        let batches = postponed.into_iter().zip(verified);
+        append_verified(ctx, acks, batches, response, pending);
     });
 }
 
@@ -225,7 +204,7 @@ fn append_verified(
     acks: i16,
     batches: impl Iterator<Item = (DeferredBatch, Result<(), ProducePartitionResponse>)>,
     response: &mut ProduceResponse,
-    committing: &mut Committing,
+    pending: &mut Pending,
 ) {
     for (postponed, verified) in batches {
         let (topic, index) = postponed.place;
@@ -234,7 +213,7 @@ fn append_verified(
         let append = || append_now(ctx, &partition, (records, summary), acks, ctx.node.now());
         let outcome = verified.and_then(|()| append());
         count_append(ctx, &partition, records.len(), outcome.as_ref().err());
-        let answer = answer_of(outcome, topic, index, committing);
+        let answer = pending.track(outcome, postponed.place, postponed.index, None);
         let Some(topic) = response.topics.get_mut(topic) else {
             continue;
         };
@@ -302,7 +281,7 @@ fn append_now(
     (records, summary): (&[u8], Option<&RecordSummary>),
     acks: i16,
     now: TimestampMs,
-) -> Result<AppendedPartition, ProducePartitionResponse> {
+) -> Result<Appending, ProducePartitionResponse> {
     let index = partition.index;
     let append = |now| partition.append(records, source(ctx, summary), acks == ACKS_ALL, now);
     // `now` is ahead of a wall clock that has stepped back, which may have been a correction.
@@ -311,7 +290,7 @@ fn append_now(
         _ => Err(error),
     });
     match appended.inspect(|appended| count_received(ctx, partition, records, &appended.info)) {
-        Ok(appended) => Ok((
+        Ok(appended) => Ok(Appending::Appended(
             ProducePartitionResponse {
                 base_offset: appended.info.first_offset,
                 log_append_time_ms: appended.info.log_append_time.unwrap_or(TimestampMs::NONE),
