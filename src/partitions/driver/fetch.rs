@@ -9,7 +9,7 @@
 //!
 //! A lookup that would block on the disk waits on a separate thread, without the partition's lock, and is then retried. The other partitions' data, and the
 //! records that follow the response, are read and verified ahead. A partition whose log is
-//! detached is skipped, so that it does not delay the others. While the replication quota is exceeded, an out-of-sync follower gets no
+//! detached is skipped, so that it does not delay the others. While the replication quota is exceeded, a follower that no commit waits for gets no
 //! records from a throttled partition and is not woken by appends to it.
 
 use std::collections::HashMap;
@@ -318,10 +318,10 @@ fn read_request(
     }
 }
 
-/// No acknowledgment waits for a follower outside the ISR, so its reads yield to those of consumers.
+/// The reads of a follower that no commit waits for yield to those of consumers.
 fn work_for(partition: &Partition, params: FetchParams<'_>) -> Work {
     match params.follower {
-        Some(replica) if !partition.has_in_sync_follower(replica.node) => Work::Copy,
+        Some(replica) if !partition.waits_for_follower(replica.node) => Work::Copy,
         _ => Work::Read,
     }
 }
@@ -367,9 +367,9 @@ fn track_follower(
         result => check_truncation(partition, target, replica, result?)?,
     };
     if outcome.diverging.is_none() {
-        let (throttled, in_sync) = partition.on_pipelined_fetch(fetch, durable);
+        let (throttled, is_awaited) = partition.on_pipelined_fetch(fetch, durable);
         outcome.throttled = throttled;
-        if !in_sync && exceeded.until(throttled).is_some() {
+        if !is_awaited && exceeded.until(throttled).is_some() {
             outcome.hold_back();
         }
         if partition.withholds_records(fetch) {

@@ -8,6 +8,7 @@
 //! nothing to copy, and changes its fetcher with the metadata that adds it to the ISR.
 
 use crate::assignment::Assignment;
+use crate::quota::Standing;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, Offset};
 
@@ -32,8 +33,8 @@ pub struct Lag(Option<Heard>);
 struct Heard {
     term: LeaderEpoch,
     high_watermark: Offset,
-    /// Until then, a replica below the high watermark does not count as behind.
-    grace_ends: Tick,
+    /// When a response last left the replica at or above the high watermark.
+    level_at: Option<Tick>,
     is_behind: bool,
 }
 
@@ -51,15 +52,15 @@ impl Lag {
         now: Tick,
     ) -> i64 {
         let previous = self.in_term(assignment);
-        let grace_ends = match end >= high_watermark {
-            true => now.plus_ms(GRACE_MS),
-            false => previous.map_or(Tick(0), |heard| heard.grace_ends),
+        let level_at = match end >= high_watermark {
+            true => Some(now),
+            false => previous.and_then(|heard| heard.level_at),
         };
         self.0 = Some(Heard {
             term: assignment.term,
             high_watermark,
-            grace_ends,
-            is_behind: now >= grace_ends,
+            level_at,
+            is_behind: level_at.is_none_or(|at| now >= at.plus_ms(GRACE_MS)),
         });
         previous.map_or(0, |heard| {
             (high_watermark.0 - heard.high_watermark.0).max(0)
@@ -70,6 +71,14 @@ impl Lag {
         match self.in_term(assignment) {
             Some(heard) if heard.is_behind && assignment.is_out_of_sync() => FetcherKind::CatchUp,
             _ => FetcherKind::InSync,
+        }
+    }
+
+    /// A leader starts to wait for a replica only after a response has made it level, so the replica's own view errs toward not throttling.
+    pub fn standing(&self, assignment: &Assignment) -> Standing {
+        Standing {
+            is_electable: assignment.is_electable(),
+            level_at: self.in_term(assignment).and_then(|heard| heard.level_at),
         }
     }
 
@@ -111,6 +120,26 @@ mod tests {
             let assignment = assignment(membership, term);
             let found = (lag.fetcher(&assignment), lag.needs_probe(&assignment));
             assert_eq!(found, (kind, probes), "{assignment:?}");
+        }
+    }
+
+    #[test]
+    fn a_replica_is_not_throttled_while_it_is_electable_or_was_level_recently() {
+        let (mut lag, copying) = (Lag::default(), assignment(Membership::OutOfSync, 0));
+        lag.on_response(&copying, Offset(5), Offset(9), Tick(0));
+        assert!(!lag.standing(&copying).is_awaited(Tick(0), 100));
+        lag.on_response(&copying, Offset(9), Offset(9), Tick(10));
+        lag.on_response(&copying, Offset(20), Offset(50), Tick(20));
+        for (membership, term, ms, is_awaited) in [
+            (Membership::OutOfSync, 0, 110, true),
+            (Membership::OutOfSync, 0, 111, false),
+            (Membership::OutOfSync, 1, 20, false),
+            // With `quorum.acks`, a member can be below the high watermark.
+            (Membership::InSync, 0, 999, true),
+            (Membership::Eligible, 1, 999, true),
+        ] {
+            let standing = lag.standing(&assignment(membership, term));
+            assert_eq!(standing.is_awaited(Tick(ms), 100), is_awaited);
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The node (`partitions/driver/replication_quotas.rs`) has one quota for leader traffic and one for follower traffic. As in Kafka, the rate is averaged
 //! over `replication.quota.window.num` windows. Bytes are counted after the transfer, so one fetch may exceed the quota before throttling
-//! starts. In-sync replicas count toward the quota but are never throttled, because they would drop out of the ISR.
+//! starts. A replica that commits may wait for counts toward the quota, but is never throttled; see `Standing`.
 
 use std::collections::VecDeque;
 
@@ -29,6 +29,23 @@ pub struct Throttled {
 impl Throttled {
     pub fn is_any(self) -> bool {
         self != Self::default()
+    }
+}
+
+/// What a leader knows about a follower, or a follower about itself. Both sides throttle by the same rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Standing {
+    /// The replica is in the ISR, the ELR or the quorum set, or the leader has requested that.
+    pub is_electable: bool,
+    /// When the replica last had every committed record in this leadership term.
+    pub level_at: Option<Tick>,
+}
+
+impl Standing {
+    /// Whether commits may wait for the replica, so that throttling it would stall producers. Once a replica has caught up, the high watermark
+    /// waits for it for up to `lag_ms`, so that it can join the ISR.
+    pub fn is_awaited(self, now: Tick, lag_ms: i64) -> bool {
+        self.is_electable || self.level_at.is_some_and(|at| now <= at.plus_ms(lag_ms))
     }
 }
 

@@ -15,6 +15,7 @@ use self::follower::Follower;
 use self::quorum::Quorum;
 pub use self::quorum::{MemberLag, QuorumInputs, QuorumRequest, QuorumStatus};
 use crate::high_watermark::ReplicaProgress;
+use crate::quota::Standing;
 use crate::repair::FollowerAlert;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Offset};
@@ -221,6 +222,18 @@ impl Replicas {
         let is_recent = |at: Tick| now <= at.plus_ms(self.lag_ms);
         self.isr.contains(&node)
             || observers.any(|observer| observer.complete_as_of().is_some_and(is_recent))
+    }
+
+    /// Whether commits may wait for a follower, or consumers for an observer. Such a node is not throttled.
+    pub fn waits_for(&self, node: NodeId, log: LeaderLog, now: Tick) -> bool {
+        let Some(follower) = self.followers.iter().find(|known| known.node == node) else {
+            return self.is_in_sync(node, now);
+        };
+        let standing = Standing {
+            is_electable: self.heirs().any(|heir| heir == node),
+            level_at: follower.level_at(log),
+        };
+        standing.is_awaited(now, self.lag_ms)
     }
 
     /// Whether an observer that fetched recently lacks records below `offset`.

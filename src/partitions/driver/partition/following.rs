@@ -13,6 +13,7 @@ use super::{CommitOutcome, FlushGuard, Partition, State, WriteGuard};
 use dohle_base::disk::LogDir;
 use dohle_base::disk::background::Work;
 use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 use dohle_host::{monotonic_clock, step_clock};
 use dohle_log::{AppendError, Appender, CutLog, ExpiryMarker, LeaderBatches, Loss};
@@ -21,7 +22,7 @@ use dohle_partition_logic::diverging::{self, LeadersEpoch};
 use dohle_partition_logic::fetcher::Position;
 use dohle_partition_logic::flush_pipeline::FlushProgress;
 use dohle_partition_logic::observer_copy::{Fetched, compacted_range};
-use dohle_partition_logic::quota::Throttled;
+use dohle_partition_logic::quota::{Exceeded, Throttled};
 use dohle_partition_logic::repair::FollowerAlert;
 use dohle_partition_logic::role::Role;
 
@@ -218,6 +219,15 @@ impl Partition {
             by_topic: listed.has(self.index, state.assignment.me),
             by_plan: state.assignment.is_rebalance_target,
         }
+    }
+
+    /// Until when fetches must omit this replica. `None` if it is within its quotas, or if its leader may be waiting for it.
+    pub fn throttled_until(&self, exceeded: Exceeded) -> Option<Tick> {
+        let until = exceeded.until(self.throttled())?;
+        let state = self.state.lock_while_detached();
+        let lag_ms = state.changes.as_ref().map_or(0, |changes| changes.lag_ms());
+        let standing = state.lag.standing(&state.assignment);
+        (!standing.is_awaited(monotonic_clock(), lag_ms)).then_some(until)
     }
 
     /// Returns the position to fetch from, and a flush that must finish before the first fetch. The flush is needed because the end of this log may

@@ -265,6 +265,11 @@ impl State {
         }
     }
 
+    fn waits_for_follower(&self, node: NodeId) -> bool {
+        let replicas = self.role.followers().map(|leading| &leading.replicas);
+        replicas.is_some_and(|all| all.waits_for(node, self.leader_log(), monotonic_clock()))
+    }
+
     pub(super) fn leader_log(&self) -> LeaderLog {
         LeaderLog {
             log_end: self.log.log_end_offset(),
@@ -326,7 +331,7 @@ impl Partition {
     }
 
     /// Records a follower's fetch, which implies that it has everything below the fetch offset. Returns why it is throttled, if it is, and
-    /// whether it is in sync. `durable` is present if the follower may not have flushed everything below its fetch offset.
+    /// whether commits may wait for it. `durable` is present if the follower may not have flushed everything below its fetch offset.
     pub fn on_pipelined_fetch(
         self: &Arc<Self>,
         fetch: FollowerFetch,
@@ -341,15 +346,11 @@ impl Partition {
             by_topic,
             by_plan: replicas.is_some_and(|all| all.moves_to(fetch.node)),
         };
-        let now = monotonic_clock();
-        let in_sync = replicas.is_some_and(|all| all.is_in_sync(fetch.node, now));
-        (throttled, in_sync)
+        (throttled, state.waits_for_follower(fetch.node))
     }
 
-    pub(crate) fn has_in_sync_follower(&self, node: NodeId) -> bool {
-        let state = self.state.lock_while_detached();
-        let leading = state.role.followers();
-        leading.is_some_and(|leading| leading.replicas.is_in_sync(node, monotonic_clock()))
+    pub(crate) fn waits_for_follower(&self, node: NodeId) -> bool {
+        self.state.lock_while_detached().waits_for_follower(node)
     }
 
     fn take_progress(

@@ -309,15 +309,15 @@ impl Task {
         }
     }
 
-    /// Leaves out throttled, out-of-sync replicas while their quota is exceeded.
+    /// Leaves out throttled replicas that are still copying while their quota is exceeded.
     fn hold_back(&mut self) {
         let exceeded = self.parts.quotas.exceeded(Side::Follower);
         if !exceeded.is_any() {
             return;
         }
         let waiting = self.fetcher.behind().filter_map(|key| {
-            let throttled = self.partitions.get(&key)?.throttled();
-            Some((key, exceeded.until(throttled)?))
+            let until = self.partitions.get(&key)?.throttled_until(exceeded)?;
+            Some((key, until))
         });
         for (key, until) in waiting.collect::<Vec<_>>() {
             self.fetcher.hold_back(key, until);

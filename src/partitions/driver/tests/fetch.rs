@@ -18,6 +18,7 @@ use dohle_base::types::{LeaderEpoch, NodeId};
 use dohle_controller::PartitionState;
 use dohle_metadata_driver::lease::HeldLease;
 use dohle_partition_logic::quota::Side;
+use dohle_partition_logic::replicas::FollowerFetch;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const PARAMS: FetchParams = FetchParams {
@@ -102,6 +103,14 @@ async fn a_throttled_follower_that_is_not_in_sync_waits_for_the_quota() {
     let state = PartitionState::new(replicas, in_sync, ME, LeaderEpoch(0));
     partition.on_metadata(&state, ME, &Arc::default());
     plain(&partition, 100);
+    let offsets = partition.offsets();
+    let commit = FollowerFetch {
+        node: NodeId(2),
+        broker_epoch: 1,
+        offset: offsets.log_end,
+        log_start: offsets.log_start,
+    };
+    partition.on_pipelined_fetch(commit, None);
     let read = async |node| {
         let replica = FetchingReplica {
             node: NodeId(node),

@@ -108,6 +108,16 @@ impl Follower {
         self.caught_up.max(self.passed_milestone)
     }
 
+    /// When it had last fetched every committed record. Unflushed records count, because a flush report can make commits wait for the follower
+    /// while its fetch is waiting.
+    pub(super) fn level_at(&self, log: LeaderLog) -> Option<Tick> {
+        let is_level = self.fetch_offset >= log.high_watermark.max(log.reign_start);
+        let last_fetch = self.last_fetch.filter(|_| is_level);
+        let unflushed = self.unacknowledged.map(|[_, newest]| newest);
+        let fetched_at = last_fetch.max(unflushed).map(|(at, _)| at);
+        self.caught_up.max(fetched_at)
+    }
+
     /// Treats a session's heartbeat as a repetition of the last fetch, provided that fetch acknowledged the whole log.
     pub(super) fn on_heartbeat(&mut self, leader_end: Offset, at: Tick) {
         if self.has_fetched && self.acknowledged == Some(leader_end) {

@@ -56,6 +56,35 @@ fn an_in_sync_follower_is_not_skipped_before_its_first_fetch() {
 }
 
 #[test]
+fn a_follower_that_commits_wait_for_is_not_throttled() {
+    let mut replicas = replicas(&[1, 2]);
+    let waits = |replicas: &Replicas, now| replicas.waits_for(NodeId(3), log(50, 50), Tick(now));
+    assert!(replicas.waits_for(NodeId(2), log(50, 50), Tick(5_000)));
+    replicas.on_fetch(fetch(3, 0), Offset(10), Tick(100));
+    assert!(!waits(&replicas, 100), "it is copying");
+    // It reaches the log end of its previous fetch, after a burst has been committed.
+    replicas.on_fetch(fetch(3, 10), Offset(50), Tick(200));
+    for (now, is_awaited) in [(200, true), (1_100, true), (1_101, false)] {
+        assert_eq!(reached(&replicas, now).contains(&10), is_awaited);
+        assert_eq!(waits(&replicas, now), is_awaited);
+    }
+    replicas.on_isr_requested(&[(NodeId(1), -1), (NodeId(2), 7), (NodeId(3), 7)]);
+    assert!(waits(&replicas, 5_000), "it may be in the ISR already");
+}
+
+#[test]
+fn a_follower_is_not_throttled_while_it_flushes_the_end_of_its_copy() {
+    let mut replicas = replicas(&[1, 2]);
+    replicas.on_fetch(fetch(3, 0), Offset(10), Tick(100));
+    let durable = Durable {
+        fetch: FetchId(1),
+        offset: Offset(0),
+    };
+    replicas.on_pipelined_fetch(fetch(3, 10), Some(durable), Offset(50), Tick(200));
+    assert!(replicas.waits_for(NodeId(3), log(50, 50), Tick(200)));
+}
+
+#[test]
 fn a_follower_on_a_stopped_broker_does_not_block_the_high_watermark() {
     let of = |isr: &[i32], epoch| state(&[1, 2, 9], isr, epoch);
     let mut replicas = Replicas::new(NodeId(1), &of(&[1, 2, 9], 0), LAG, Tick(0));

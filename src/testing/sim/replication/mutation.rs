@@ -72,6 +72,10 @@ pub(crate) enum Mutation {
     FormatBeforeLooking,
     /// Any directory in `log.dirs` becomes a log directory, whatever it contains.
     TakeAnyFolder,
+    /// A leader throttles every follower outside the ISR, even one that the high watermark waits for.
+    ThrottleOutsideIsr,
+    /// A follower throttles itself whenever it is below the high watermark, even if its leader waits for it.
+    ThrottleBelowHighWatermark,
 }
 
 impl Mutation {

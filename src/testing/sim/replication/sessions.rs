@@ -5,6 +5,7 @@
 
 mod connection;
 mod runs;
+mod throttles;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -36,6 +37,8 @@ use dohle_protocol::record_batch::BatchBuilder;
 const STEP_MS: u64 = 25;
 const FETCH_WAIT_MS: u64 = 500;
 const LAG_MS: u64 = 2_000;
+/// In bytes per second. It applies only to topics that list throttled replicas.
+const THROTTLED_RATE: &str = "200";
 const TIME: TimestampMs = TimestampMs(1);
 
 /// Totals over all brokers.
@@ -78,6 +81,12 @@ impl World {
         config
             .set_static("log.durable.acks", "false", Origin::File)
             .unwrap();
+        for side in ["leader", "follower"] {
+            let name = format!("{side}.replication.throttled.rate");
+            config
+                .set_static(&name, THROTTLED_RATE, Origin::File)
+                .unwrap();
+        }
         let cold = ColdReads::for_tests(1);
         let brokers = image.brokers().map(|broker| {
             let (disk, dir) = (new_disk(), PathBuf::from("/data"));
@@ -88,7 +97,10 @@ impl World {
                 .with_replica_lag(LAG_MS as i64, false, &Arc::default());
             partitions.apply(&image, &MetadataDelta::whole(&image), &config, TIME);
             partitions.put_strays_aside(TIME);
-            (broker.id, Rc::new(Leader::new(partitions, cold.clone())))
+            (
+                broker.id,
+                Rc::new(Leader::new(partitions, cold.clone(), &config)),
+            )
         });
         Self {
             now: Tick(0),
@@ -189,8 +201,8 @@ impl World {
             {
                 connection.step_leader(self.now, &mut self.counts);
                 if !self.paused.contains(follower) {
-                    let partitions = &self.brokers[follower].partitions;
-                    let keys = connection.take_response(partitions, self.now, &mut self.counts);
+                    let broker = &self.brokers[follower];
+                    let keys = connection.take_response(broker, self.now, &mut self.counts);
                     changed.extend(keys.into_iter().map(|key| (*follower, key)));
                 }
             }
@@ -200,6 +212,7 @@ impl World {
             for ((follower, _), connection) in self.connections.iter_mut().chain(&mut self.catch_up)
             {
                 if !self.paused.contains(follower) {
+                    connection.hold_back(&self.brokers[follower], self.now);
                     connection.send_fetch(self.now, &mut self.counts);
                 }
             }

@@ -10,7 +10,9 @@ use futures_util::future::{FutureExt as _, LocalBoxFuture};
 use tokio::sync::Notify;
 
 use super::{Counts, FETCH_WAIT_MS, TIME};
+use crate::replication::mutation::Mutation;
 use crate::replication::node::bytes_of;
+use dohle_base::config::BrokerConfig;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Offset, PartitionId};
 use dohle_partition_driver::fetch::{
@@ -30,6 +32,7 @@ use dohle_partition_logic::fetch_session::{
     SessionRequest,
 };
 use dohle_partition_logic::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
+use dohle_partition_logic::quota::Side;
 use dohle_protocol::durable_offsets::LEVEL;
 
 /// The session id, and each partition's result with its records.
@@ -42,6 +45,7 @@ pub(super) struct Leader {
     pub(super) reads: Cell<usize>,
     /// The broker runs a release that ignores interrupts.
     pub(super) is_old_release: Cell<bool>,
+    pub(super) mutation: Cell<Mutation>,
     cold: ColdReads,
     quotas: ReplicationQuotas,
 }
@@ -87,14 +91,15 @@ fn request_of(next: NextFetch, max_bytes: impl Fn(FollowedPartition) -> i32) -> 
 }
 
 impl Leader {
-    pub(super) fn new(partitions: Partitions, cold: ColdReads) -> Self {
+    pub(super) fn new(partitions: Partitions, cold: ColdReads, config: &BrokerConfig) -> Self {
         Self {
             partitions,
             sessions: RefCell::new(SessionCache::new(1_000)),
             reads: Cell::new(0),
             is_old_release: Cell::new(false),
+            mutation: Cell::default(),
             cold,
-            quotas: ReplicationQuotas::new(Arc::default()),
+            quotas: ReplicationQuotas::new(Arc::new(Arc::new(config.clone()).into())),
         }
     }
 
@@ -107,6 +112,17 @@ impl Leader {
             partition: self.partitions.by_id(topic, index),
             preferred: None,
         }
+    }
+
+    /// Applies `ThrottleOutsideIsr` to a partition with one follower.
+    fn mutate(&self, mut target: FetchTarget) -> FetchTarget {
+        if self.mutation.get() == Mutation::ThrottleOutsideIsr
+            && self.quotas.exceeded(Side::Leader).is_any()
+            && target.partition.as_ref().unwrap().under_replicated().0
+        {
+            target.request.max_bytes = PROBE_MAX_BYTES;
+        }
+        target
     }
 
     async fn serve(
@@ -169,7 +185,7 @@ impl Leader {
                 let (targets, results) = watch
                     .fetch(
                         incremental,
-                        |key, request| self.locate(key, request),
+                        |key, request| self.mutate(self.locate(key, request)),
                         ended.notified(),
                     )
                     .await;
@@ -273,7 +289,7 @@ impl Connection {
     /// Returns the partitions that the response has changed.
     pub(super) fn take_response(
         &mut self,
-        partitions: &Partitions,
+        broker: &Leader,
         now: Tick,
         counts: &mut Counts,
     ) -> Vec<FollowedPartition> {
@@ -291,9 +307,13 @@ impl Connection {
             if self.kind == FetcherKind::InSync {
                 counts.in_sync_bytes += records.len();
             }
+            let throttled = broker.partitions.by_id(key.0, key.1).unwrap().throttled();
+            broker
+                .quotas
+                .record(Side::Follower, throttled, records.len());
             let heard = result.as_ref().ok().filter(|read| read.diverging.is_none());
             let heard = heard.map(|read| read.high_watermark);
-            match apply(partitions, key, requested, result, &records) {
+            match apply(&broker.partitions, key, requested, result, &records) {
                 Some(position) => {
                     heard
                         .into_iter()
@@ -305,6 +325,26 @@ impl Connection {
             }
         }
         changed
+    }
+
+    /// Applies the quota of the follower's `broker` between two fetches.
+    pub(super) fn hold_back(&mut self, broker: &Leader, now: Tick) {
+        let exceeded = broker.quotas.exceeded(Side::Follower);
+        if self.waiting.is_some() || !exceeded.is_any() {
+            return;
+        }
+        self.fetcher.end_backoffs(now);
+        let behind: Vec<FollowedPartition> = self.fetcher.behind().collect();
+        for key in behind {
+            let replica = broker.partitions.by_id(key.0, key.1).unwrap();
+            let until = match broker.mutation.get() {
+                Mutation::ThrottleBelowHighWatermark => exceeded.until(replica.throttled()),
+                _ => replica.throttled_until(exceeded),
+            };
+            if let Some(until) = until {
+                self.fetcher.hold_back(key, until);
+            }
+        }
     }
 
     /// A leader of release 0.4 does not know probes.
