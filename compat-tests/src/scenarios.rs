@@ -25,6 +25,7 @@ mod founding;
 pub mod groups;
 pub mod hostile;
 pub mod java;
+mod journal_volume;
 pub mod kafka_metrics;
 mod kcat;
 mod links;
@@ -363,6 +364,7 @@ pub fn listed() -> Vec<Test> {
     tests.extend(memory::listed());
     tests.extend(log_code::listed());
     tests.extend(avro_verdicts::listed());
+    tests.extend(journal_volume::listed());
     tests.extend(log_dirs::listed());
     tests.extend(damage_commands::listed());
     tests.extend(damage_table::listed());

@@ -12,7 +12,7 @@ mod cluster;
 mod declared_access;
 mod model;
 mod network;
-mod node;
+pub(crate) mod node;
 pub mod plan;
 pub mod slips;
 mod steps;

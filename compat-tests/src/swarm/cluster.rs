@@ -322,6 +322,10 @@ impl Cluster {
             has(Feature::ManyPartitions),
             "log.durable.journal.bytes=4194304",
         );
+        add(
+            has(Feature::JournalVolume),
+            "log.durable.journal.dir=disks/journal",
+        );
         add(has(Feature::CachedAcks), "log.durable.acks=false");
         add(
             has(Feature::Backfill)

@@ -125,6 +125,8 @@ named! {
         TightDisk = "tight-disk",
         /// The replicas keep the files of deleted topics and records for the whole run.
         KeptFiles = "kept-files",
+        /// `log.durable.journal.dir`
+        JournalVolume = "journal-volume",
     }
 }
 
@@ -286,6 +288,7 @@ impl Feature {
             | Self::KafkaMetrics
             | Self::OddTimestamps
             | Self::GracePeriod
+            | Self::JournalVolume
             | Self::KeptFiles => &[Self::PreviousRelease],
             // The previous release runs out of memory.
             Self::Extremes => &[Self::PreviousRelease],

@@ -40,6 +40,11 @@ storage:
   size: 20Gi
   # Defaults to the Kubernetes cluster's default class.
   className: ""
+  # A second volume for the journal, so that acknowledgments do not wait for the data volume. See "Give the journal its own volume".
+  journal:
+    # For example 2Gi. If empty, the journal is on the data volume.
+    size: ""
+    className: ""
 
 # Broker options, such as `log.retention.hours: 72`. They are stored in pod annotations, so pass secrets in `env`.
 options: {}

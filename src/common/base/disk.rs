@@ -14,6 +14,8 @@ mod failed_writes;
 pub mod fault;
 pub mod free_space;
 pub mod identity;
+#[cfg(any(test, feature = "test-hooks"))]
+pub mod linking;
 pub mod log_dir;
 pub mod log_dir_storage;
 pub mod memory;

@@ -10,6 +10,7 @@ mod journal_entries;
 mod journal_groups;
 pub(crate) mod journal_preparation;
 pub(crate) mod journal_replay;
+mod journal_volume;
 pub(crate) mod log_manager;
 pub(crate) mod meta_copy;
 pub(crate) mod replica_store;

@@ -195,6 +195,12 @@ fn addresses(config: &BrokerConfig, found: &mut Findings) {
 
 /// Log directories that are files, or that belong to another node.
 fn directories(config: &BrokerConfig, faults: &mut Vec<String>) {
+    let journal = &config.log_durable_journal_dir;
+    if std::path::Path::new(journal).is_file() {
+        faults.push(format!(
+            "log.durable.journal.dir: {journal} is a file: specify a directory"
+        ));
+    }
     for dir in &config.log_dirs {
         let name = dir.display();
         if dir.is_file() {

@@ -95,6 +95,9 @@ INTERNAL://:9092{{ if .Values.external.type }},EXTERNAL://:9094{{ end }}
   "inter.broker.listener.name" "INTERNAL"
   "ensemble.voters" (join "," $voters)
   "ensemble.listener" ":9192" -}}
+{{- if (.Values.storage.journal).size -}}
+  {{- $_ := set $fixed "log.durable.journal.dir" "/journal" -}}
+{{- end -}}
 {{- if include "dohle.peerTlsSecret" . -}}
   {{- $fixed = merge $fixed (dict
     "ensemble.tls.ca.file" "/etc/dohle-tls/ca.crt"

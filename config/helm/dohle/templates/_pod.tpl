@@ -137,6 +137,9 @@ spec:
       {{- end }}
       volumeMounts:
         - {name: data, mountPath: /data}
+        {{- if (.Values.storage.journal).size }}
+        - {name: journal, mountPath: /journal}
+        {{- end }}
         - {name: config, mountPath: /etc/dohle, readOnly: true}
         {{- if include "dohle.peerTlsSecret" . }}
         - {name: tls, mountPath: /etc/dohle-tls, readOnly: true}

@@ -86,6 +86,9 @@
   {{- if ne (get $installed "dohle/storage-size" | default $.Values.storage.size) $.Values.storage.size -}}
     {{- fail (printf "a StatefulSet's volume size cannot change; enlarge the claims, run `kubectl delete statefulset %s --cascade=orphan`, and upgrade again" $name) -}}
   {{- end -}}
+  {{- if ne (get $installed "dohle/journal-size") (($.Values.storage.journal).size | default "") -}}
+    {{- fail (printf "a StatefulSet's volumes cannot change; run `kubectl delete statefulset %s --cascade=orphan`, and upgrade again" $name) -}}
+  {{- end -}}
   {{- range untilStep $brokers (int .spec.replicas) 1 -}}
     {{- if not (has (toString .) (toStrings $.Values.drained)) -}}
       {{- fail (printf "broker %d may still have replicas; run `dohle drain %d`, then add its id to drained" . .) -}}

@@ -9,6 +9,9 @@ metadata:
   annotations:
     dohle/voters: {{ .Values.voters | quote }}
     dohle/storage-size: {{ .Values.storage.size }}
+    {{- with (.Values.storage.journal).size }}
+    dohle/journal-size: {{ . }}
+    {{- end }}
     dohle/protocol: {{ include "dohle.protocol" . }}
     # A guard that is applied separately comes from `helm template`, whose revision is always 1.
     dohle/guard-revision: {{ ternary (include "dohle.guardRevision" .) "1" .features.guard | quote }}
@@ -37,3 +40,14 @@ spec:
         {{- end }}
         resources:
           requests: {storage: {{ .Values.storage.size }}}
+    {{- if (.Values.storage.journal).size }}
+    - metadata:
+        name: journal
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.journal.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ .Values.storage.journal.size }}}
+    {{- end }}

@@ -7,8 +7,9 @@ use super::{BrokerConfig, OptionSpec, broker, broker_options, topic};
 use crate::url_credentials::hide_in_option;
 
 /// Options whose value is one or more paths.
-const PATHS: [&str; 5] = [
+const PATHS: [&str; 6] = [
     "log.dirs",
+    "log.durable.journal.dir",
     "ssl.keystore.location",
     "ssl.truststore.location",
     "ensemble.secret.file",

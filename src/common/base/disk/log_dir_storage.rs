@@ -312,6 +312,18 @@ impl Storage for LogDirStorage {
         })
     }
 
+    fn read_link(&self, path: &Path) -> io::Result<Option<PathBuf>> {
+        self.watch(path, "cannot read a link", is_broken_disk, |s| {
+            s.read_link(path)
+        })
+    }
+
+    fn create_link(&self, link: &Path, target: &Path) -> io::Result<()> {
+        self.watch(link, "cannot create a link", is_broken_disk, |s| {
+            s.create_link(link, target)
+        })
+    }
+
     fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
         self.watch(path, "cannot resolve a path", is_broken_disk, |s| {
             s.resolve(path)

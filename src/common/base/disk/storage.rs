@@ -80,6 +80,15 @@ pub trait Storage: Debug + Send + Sync {
         Ok(Vec::new())
     }
 
+    /// The target of a symbolic link, which need not exist. `None` if the path is missing or is not a link.
+    fn read_link(&self, _path: &Path) -> io::Result<Option<PathBuf>> {
+        Ok(None)
+    }
+
+    fn create_link(&self, _link: &Path, _target: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// The absolute path without symbolic links.
     fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
         Ok(path.to_owned())
@@ -276,7 +285,8 @@ fn replace(
     }
 }
 
-fn copy_file(storage: &(impl Storage + ?Sized), from: &Path, to: &Path) -> io::Result<()> {
+/// Makes a synced copy.
+pub fn copy_file(storage: &(impl Storage + ?Sized), from: &Path, to: &Path) -> io::Result<()> {
     let source = storage.open(from, OpenMode::Read)?;
     let copy = storage.open(to, OpenMode::Create)?;
     let (mut buffer, mut position) = (vec![0; READ_IN_STEP_BYTES], 0);
@@ -391,6 +401,18 @@ impl Storage for RealStorage {
         }
         links.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(links)
+    }
+
+    fn read_link(&self, path: &Path) -> io::Result<Option<PathBuf>> {
+        use io::ErrorKind::{InvalidInput, NotFound};
+        match fs::read_link(path) {
+            Err(error) if matches!(error.kind(), NotFound | InvalidInput) => Ok(None),
+            target => target.map(Some),
+        }
+    }
+
+    fn create_link(&self, link: &Path, target: &Path) -> io::Result<()> {
+        std::os::unix::fs::symlink(target, link)
     }
 
     fn resolve(&self, path: &Path) -> io::Result<PathBuf> {

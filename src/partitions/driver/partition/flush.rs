@@ -51,9 +51,17 @@ impl State {
     /// gets the error. An append that is too large for the journal is also written at once, which saves a copy and overlaps the previous sync.
     pub(super) fn may_buffer(&self, bytes: usize) -> bool {
         self.config.durable_acks
-            && bytes <= JOURNAL_PART_BYTES as usize
+            && bytes <= self.max_journaled_bytes()
             && !self.place.dir.space().is_near_floor()
             && !self.place.flusher.monitor().was_out_of_space()
+    }
+
+    /// A replica that is catching up must not fill the journal's volume with its copy.
+    fn max_journaled_bytes(&self) -> usize {
+        match self.is_catching_up() {
+            true => JOURNAL_PART_BYTES as usize,
+            false => self.place.flusher.max_journaled_bytes(),
+        }
     }
 
     /// Removes the partition from its flusher's queue. Returns false while a copy replaces the log: the partition then stays marked as queued, until the end
@@ -182,6 +190,7 @@ impl Partition {
                 return Ok(None);
             }
             let max_bytes = limit.bytes(state.flush.journaled_bytes());
+            let max_bytes = max_bytes.min(state.max_journaled_bytes() as u32);
             if journal.map(Arc::as_ptr) == state.place.flusher.journal().map(Arc::as_ptr)
                 && let Some(part) = state.begin_journal(max_bytes)?
             {

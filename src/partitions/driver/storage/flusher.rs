@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use self::file_flushes::{Disk, FileFlushes};
-use self::rounds::Rounds;
+use self::rounds::{JOURNAL_GROUP_BYTES, Rounds};
 use self::segment_writer::SegmentWriter;
 pub(crate) use self::write_once::JournalLimit;
 use super::directory_assignments::DirectoryAssignments;
@@ -40,7 +40,7 @@ use dohle_host::supervisor::Supervisor;
 use dohle_host::wakeups::{self, Wakeup};
 use dohle_log::{Journal, JournalPart};
 
-/// A larger write is always flushed in its own segment. `write_once` lowers the limit on a busy disk.
+/// Unless the journal has its own volume, a larger write is flushed in its segment. `write_once` lowers the limit on a busy disk.
 pub(crate) const JOURNAL_PART_BYTES: u32 = 128 << 10;
 /// The minimum time between the starts of rounds with several partitions. Disks limit the syncs per second, often by stalling for the rest of a 100
 /// ms period once that period's allowance is used up. A little batching is better than hitting that limit.
@@ -111,6 +111,14 @@ impl Flusher {
 
     pub(crate) fn journal(&self) -> Option<&Arc<Journal>> {
         self.journal.as_ref()
+    }
+
+    /// The size above which an append skips the journal, however idle the disk is.
+    pub(crate) fn max_journaled_bytes(&self) -> usize {
+        match self.journal.as_deref().is_some_and(Journal::has_own_volume) {
+            true => JOURNAL_GROUP_BYTES,
+            false => JOURNAL_PART_BYTES as usize,
+        }
     }
 
     pub fn monitor(&self) -> &DiskMonitor {
@@ -185,7 +193,7 @@ impl Flusher {
                 let now = Instant::now();
                 // The round's producers have their responses by now.
                 if let Some(journal) = self.journal.as_ref().filter(|_| now >= next_mark) {
-                    progress.during(|| journal.store_marks());
+                    self.store_marks(journal, disk);
                     next_mark = now + MARK_INTERVAL;
                 }
                 gathered = gathered.max(now + self.segments.throttle());
@@ -198,6 +206,17 @@ impl Flusher {
             self.files.start_threads(|| false, disk, progress);
             disk.sync_pool.wait();
         }
+    }
+
+    /// The marks are in the log directory, for which the rounds must not wait if the journal has its own volume.
+    fn store_marks(&self, journal: &Arc<Journal>, disk: &Disk) {
+        let update = journal.marks_update();
+        if !journal.has_own_volume() {
+            return self.monitor.flushes.during(update);
+        }
+        let supervisor = self.supervisor.clone();
+        disk.sync_pool
+            .spawn(move || supervisor.run_until_done("segment-sync", &update));
     }
 
     /// Takes the queued partitions, but not before `gathered`.

@@ -25,7 +25,7 @@ use crate::partition::flush::JournalPart;
 use dohle_base::disk::block_buffer::BlockBuffer;
 use dohle_base::disk::block_writer::{BLOCK_BYTES, BlockWriter};
 use dohle_base::disk::log_dir_storage::is_disk_full;
-use dohle_base::disk::storage::{FileSystem, OpenMode, Storage};
+use dohle_base::disk::storage::{OpenMode, Storage};
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::parallel::Pool;
 use dohle_base::types::{PartitionId, TopicId};
@@ -44,6 +44,7 @@ pub(crate) const ENTRY_HEADER_BYTES: usize = 16 + 4 + 1 + 8 + 4;
 const MAX_GROWTH: u64 = 8;
 /// A file grows by at most 1/FREE_SPACE_SHARE of the free space.
 const FREE_SPACE_SHARE: u64 = 64;
+const OWN_VOLUME_SHARE: u64 = 4;
 /// A growing file keeps at least this much allocated space after its last batches, so that `void` works on a full disk.
 const SPARE_BYTES: usize = 32 << 10;
 
@@ -93,6 +94,8 @@ pub type JournalKey = (TopicId, PartitionId);
 pub struct Journal {
     storage: Arc<dyn Storage>,
     dir: PathBuf,
+    /// The folder on another volume to which the files in `dir` are links.
+    folder: Option<PathBuf>,
     /// The initial size of one journal file.
     capacity: u64,
     may_grow: AtomicBool,
@@ -137,6 +140,7 @@ impl Journal {
         Self {
             storage,
             dir,
+            folder: None,
             capacity,
             may_grow: AtomicBool::new(false),
             writing: Mutex::new(Writing {
@@ -159,11 +163,25 @@ impl Journal {
         }
     }
 
+    pub(super) fn in_folder(self, folder: Option<PathBuf>) -> Self {
+        Self { folder, ..self }
+    }
+
+    /// Whether the journal's writes do not compete with those of the logs.
+    pub fn has_own_volume(&self) -> bool {
+        self.folder.is_some()
+    }
+
+    fn volume(&self) -> &Path {
+        self.folder.as_ref().unwrap_or(&self.dir)
+    }
+
     /// A journal whose preparation extends this one's files.
     #[cfg(test)]
     pub(crate) fn with_capacity(&self, capacity: u64) -> Self {
         Self {
             required: Arc::clone(&self.required),
+            folder: self.folder.clone(),
             ..Self::new(Arc::clone(&self.storage), self.dir.clone(), capacity)
         }
     }
@@ -185,9 +203,13 @@ impl Journal {
         }
         let free = self
             .storage
-            .space(&self.dir)
+            .space(self.volume())
             .map_or(0, |space| space.usable);
-        let grown = self.capacity.saturating_add(free / FREE_SPACE_SHARE);
+        let share = match self.has_own_volume() {
+            true => OWN_VOLUME_SHARE,
+            false => FREE_SPACE_SHARE,
+        };
+        let grown = self.capacity.saturating_add(free / share);
         grown.min(self.capacity.saturating_mul(MAX_GROWTH))
     }
 
@@ -331,16 +353,20 @@ impl Journal {
         Ok(())
     }
 
-    /// Notes how far the files are written, so that startup recognizes older copies of them. Waits for no sync.
-    pub fn store_marks(&self) {
+    /// Returns the task that notes how far the files are written by now, so that startup recognizes older copies of them. The task writes to the log
+    /// directory, but waits for no sync.
+    pub fn marks_update(self: &Arc<Self>) -> impl Fn() + Send + Sync + use<> {
         let marks = self.writing.try_lock().map(|writing| writing.marks);
-        if let Some(marks) = marks
-            && let Some(mut required) = self.required.try_lock()
-            && required.marks != marks
-        {
-            required.marks = marks;
-            // The earlier marks stay valid.
-            let _ = required.overwrite(&*self.storage, &self.dir);
+        let journal = Arc::clone(self);
+        move || {
+            if let Some(marks) = marks
+                && let Some(mut required) = journal.required.try_lock()
+                && required.marks != marks
+            {
+                required.marks = marks;
+                // The earlier marks stay valid.
+                let _ = required.overwrite(&*journal.storage, &journal.dir);
+            }
         }
     }
 
@@ -367,11 +393,6 @@ impl Journal {
         self.writing.lock().position() * 100 / self.capacity.max(1)
     }
 
-    /// The file system of the journal and its logs, or `None` if it cannot be synced as a whole.
-    pub fn file_system(&self) -> Option<Arc<dyn FileSystem>> {
-        self.storage.file_system(&self.dir).ok()
-    }
-
     /// Returns the task that prepares a file. The task makes the file's name and full length durable, because a sync is cheap only if it changes no
     /// file system metadata. It then lists the file as required. Run it once, off the latency-sensitive path.
     pub fn preparation(
@@ -394,20 +415,20 @@ impl Journal {
     ) -> impl FnOnce() -> io::Result<()> + Send + Sync + use<> {
         let (storage, dir) = (Arc::clone(&self.storage), self.dir.clone());
         let capacity = self.capacity.next_multiple_of(BLOCK_BYTES as u64);
-        let required = Arc::clone(&self.required);
+        let (required, volume) = (Arc::clone(&self.required), self.volume().to_owned());
         move || {
             let file = storage.open(&path(&dir, index), OpenMode::Create)?;
             let length = file.len()?;
             let needed = capacity.saturating_sub(length);
             // Logs can flush without a journal, so it must not take the space that their records need.
             if storage
-                .space(&dir)
+                .space(&volume)
                 .is_ok_and(|space| needed > space.usable / 2)
             {
                 let message = format!(
                     "a journal file would use more than half of the free space in {}. Free some space, or lower log.durable.journal.bytes \
                      and restart the broker",
-                    dir.display()
+                    volume.display()
                 );
                 return Err(io::Error::new(io::ErrorKind::StorageFull, message));
             }

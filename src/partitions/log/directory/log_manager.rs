@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::claim::{self, Admitted, StartingNode};
+use super::journal_volume::VolumeError;
 use super::replica_store::missing_files::{MissingFile, OnlyReplica};
 use super::replica_store::{FoundLog, Opening, ReplicaStore};
 use crate::partition::log_config::LogConfig;
@@ -104,10 +105,20 @@ pub struct LogManager {
     stores: Vec<ReplicaStore>,
     failures: Arc<LogDirFailureChannel>,
     admitted: Admitted,
+    /// `None` leaves the journals where they are, as tools must.
+    journal_place: Option<JournalPlace>,
     /// Held until the process exits.
     _locks: Vec<Box<dyn std::any::Any + Send + Sync>>,
     /// The lock files that this process created.
     new_locks: Vec<PathBuf>,
+}
+
+/// Where `LogManager::load` puts the journals, once it has emptied them.
+#[derive(Debug, Clone)]
+pub enum JournalPlace {
+    BesideLogs,
+    /// An absolute path.
+    Volume(PathBuf),
 }
 
 fn take(storage: &dyn Storage, dir: &Path) -> Result<Lock, OpenError> {
@@ -134,6 +145,7 @@ impl LogManager {
             dirs,
             failures,
             admitted: Admitted::default(),
+            journal_place: None,
             _locks: Vec::new(),
             new_locks: Vec::new(),
         };
@@ -144,7 +156,8 @@ impl LogManager {
             // Bypass failure detection: a path that cannot be locked is not a failed disk.
             locks.push(take(&*plain, dir.path())?);
             new_locks.extend(is_new.then_some(path));
-            Ok(())
+            let store = logs.store_of(dir.path());
+            store.map_err(OpenError::at(dir.path()))?.lock_journal()
         })?;
         (logs._locks, logs.new_locks) = (locks, new_locks);
         Ok(logs)
@@ -162,7 +175,9 @@ impl LogManager {
             }
             match act(dir) {
                 Err(error) if MissingFile::of(&error).is_some() => return Err(error),
-                Err(OpenError::Io { path, error }) if at > 0 && !is_process_limit(&error) => {
+                Err(OpenError::Io { path, error })
+                    if at > 0 && !is_process_limit(&error) && !VolumeError::is_cause_of(&error) =>
+                {
                     dir.fail(&format!("cannot use {}", path.display()), &error);
                 }
                 other => other?,
@@ -233,6 +248,11 @@ impl LogManager {
     /// Sets the exceptions that let startup accept directories that it would otherwise reject.
     pub fn admitting(mut self, admitted: Admitted) -> Self {
         self.admitted = admitted;
+        self
+    }
+
+    pub fn with_journals(mut self, place: JournalPlace) -> Self {
+        self.journal_place = Some(place);
         self
     }
 
@@ -320,7 +340,13 @@ impl LogManager {
                 let store = self
                     .store_of(dir.path())
                     .map_err(OpenError::at(dir.path()))?;
-                found.extend(store.load(&opening)?);
+                let logs = store.load(&opening)?;
+                match &self.journal_place {
+                    Some(JournalPlace::Volume(volume)) => store.place_journal(Some(volume))?,
+                    Some(JournalPlace::BesideLogs) => store.place_journal(None)?,
+                    None => {}
+                }
+                found.extend(logs);
                 Ok(())
             })
         };

@@ -53,7 +53,9 @@ use self::losses::LossCheckpoint;
 pub use self::start::FoundLog;
 pub(crate) use self::start::{Opening, unless_full};
 use super::checkpoint::PARTITION_METADATA;
-use super::journal::{Journal, JournalError};
+use super::journal::{self, Journal, JournalError};
+use super::journal_volume::{self, JournalFolder};
+use super::log_manager::OpenError;
 use crate::partition::log_config::LogConfig;
 use crate::partition::partition_log::PartitionLog;
 use crate::partition::retention::FilesToDelete;
@@ -80,6 +82,8 @@ pub struct ReplicaStore {
     /// The number of logs that have left the directory.
     removals: AtomicU64,
     journal: OnceLock<Arc<Journal>>,
+    /// The folders on other volumes to which the journal's links lead. There is at most one after `place_journal`.
+    journal_folders: Mutex<Vec<JournalFolder>>,
     /// The handle for syncing the whole file system, or `None` if that is not possible. It is opened before any write, so that a sync reports every
     /// later error.
     file_system: OnceLock<Option<Arc<dyn FileSystem>>>,
@@ -109,6 +113,7 @@ impl ReplicaStore {
             written: Mutex::default(),
             removals: AtomicU64::new(0),
             journal: OnceLock::new(),
+            journal_folders: Mutex::default(),
             file_system: OnceLock::new(),
             doomed: Mutex::default(),
             blocked: Mutex::default(),
@@ -143,9 +148,35 @@ impl ReplicaStore {
     pub fn begin_journal(&self, capacity: u64) -> Arc<Journal> {
         let journal = || {
             let storage = Arc::clone(&self.storage);
-            Arc::new(Journal::new(storage, self.path().to_owned(), capacity))
+            let journal = Journal::new(storage, self.path().to_owned(), capacity);
+            let folders = self.journal_folders.lock();
+            Arc::new(journal.in_folder(folders.first().map(|folder| folder.path.clone())))
         };
         Arc::clone(self.journal.get_or_init(journal))
+    }
+
+    pub(super) fn lock_journal(&self) -> Result<(), OpenError> {
+        *self.journal_folders.lock() = JournalFolder::lock_linked(&*self.storage, self.path())?;
+        Ok(())
+    }
+
+    /// Moves the journal to `volume`, or else into the log directory. Call this between `load` and `begin_journal`.
+    pub(super) fn place_journal(&self, volume: Option<&Path>) -> Result<(), OpenError> {
+        let (storage, dir) = (&*self.storage, self.path());
+        if let Ok(Some(folder)) = journal_volume::folder_of(storage, &journal::path(dir, 0))
+            && volume.is_some()
+            && !storage.exists(&folder)
+        {
+            dohle_base::warn!(dir = %folder.display(), "the previous journal is missing; creating a new one. Check that the volume of log.durable.journal.dir is mounted");
+        }
+        let new = volume.map(|volume| JournalFolder::create(storage, volume, &self.dir));
+        let new = new.transpose()?;
+        journal_volume::relink(storage, dir, new.as_ref().map(|new| &*new.path))
+            .map_err(OpenError::at(dir))?;
+        for old in std::mem::replace(&mut *self.journal_folders.lock(), Vec::from_iter(new)) {
+            old.remove(storage);
+        }
+        Ok(())
     }
 
     /// Creates a replica. The directory may have held the same replica before, or another with the same name. The steps are:

@@ -15,7 +15,7 @@ use dohle_host::{monotonic_clock, wakeups};
 use dohle_log::{Journal, JournalError, JournalPart};
 
 /// The size limit of a journal group, which leaves room for the headers in a buffer of 4 MiB.
-const JOURNAL_GROUP_BYTES: usize = 3840 << 10;
+pub(super) const JOURNAL_GROUP_BYTES: usize = 3840 << 10;
 /// Fewer partitions take less time than waking another thread.
 const MIN_SHARE_LOGS: usize = if cfg!(test) { 2 } else { 48 };
 
@@ -88,11 +88,12 @@ impl Rounds {
             return None;
         }
         let size = self.size.get_or_insert_with(|| {
-            JournalSize::new(
-                journal.capacity(),
-                journal.max_file_bytes(),
-                monotonic_clock(),
-            )
+            let (max_bytes, now) = (journal.max_file_bytes(), monotonic_clock());
+            let mut size = JournalSize::new(journal.capacity(), max_bytes, now);
+            if journal.has_own_volume() {
+                size.use_all_of(max_bytes, now);
+            }
+            size
         });
         let end = journal.position_after(parts, bytes);
         let must_switch = size.exceeds_limit(end);
@@ -102,7 +103,11 @@ impl Rounds {
         {
             let logs = flusher.segments.release(disk)?;
             journal.switch();
-            size.on_switched(logs, journal.max_file_bytes(), monotonic_clock());
+            let (max_bytes, now) = (journal.max_file_bytes(), monotonic_clock());
+            match journal.has_own_volume() {
+                true => size.use_all_of(max_bytes, now),
+                false => size.on_switched(logs, max_bytes, now),
+            }
         } else if must_switch {
             return None;
         }
@@ -113,7 +118,8 @@ impl Rounds {
 /// Returns the parts for the journal, and passes all other partitions on.
 fn begin(flusher: &Flusher, dirty: Vec<Arc<Partition>>, disk: &Disk) -> Vec<Part> {
     let journal = flusher.journal.clone();
-    let limit = match journal {
+    let limit = match &journal {
+        Some(journal) if journal.has_own_volume() => JournalLimit::OWN_VOLUME,
         Some(_) => disk.write_once.lock().journal_limit(monotonic_clock()),
         None => JournalLimit::default(),
     };

@@ -9,6 +9,7 @@ use std::time::Duration;
 use dohle_base::state_machine::Tick;
 
 use super::JOURNAL_PART_BYTES;
+use super::rounds::JOURNAL_GROUP_BYTES;
 use super::utilization::Utilization;
 
 /// A flush writes whole blocks, so a write of this size gains nothing by skipping the journal.
@@ -54,6 +55,12 @@ pub(crate) struct JournalLimit {
 }
 
 impl JournalLimit {
+    /// A journal on its own volume takes every write that fits in a group, so that no acknowledgment waits for the data volume.
+    pub(super) const OWN_VOLUME: Self = Self {
+        usual_bytes: JOURNAL_GROUP_BYTES as u32,
+        unsynced_log_bytes: JOURNAL_GROUP_BYTES as u32,
+    };
+
     #[cfg(test)]
     pub(crate) const UNLIMITED: Self = Self {
         usual_bytes: u32::MAX,

@@ -60,7 +60,7 @@ fn crashed() -> (CrashStorage, CrashStorage) {
             journal.write(&[&part]).unwrap();
             log.finish_journal(part.up_to);
         }
-        journal.store_marks();
+        journal.marks_update()();
         disk.after_process_crash()
     });
     let [earlier, disk] = copies;

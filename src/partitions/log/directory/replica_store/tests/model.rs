@@ -5,6 +5,7 @@
 
 mod fail_every_call;
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,8 +15,9 @@ use uuid::Uuid;
 
 use crate::directory::replica_store::{CheckpointDraft, CheckpointKind, CutLog, FoundLog};
 use crate::test_log::{config, read_bytes};
-use crate::{LogConfig, LogManager, PartitionLog, RecoveryProgress};
+use crate::{JournalPlace, LogConfig, LogManager, OpenError, PartitionLog, RecoveryProgress};
 use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
+use dohle_base::disk::linking::LinkingStorage;
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
@@ -23,6 +25,7 @@ use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::{BatchBuilder, Batches, verify_crc};
 
 const DIRS: [&str; 2] = ["/a", "/b"];
+const VOLUMES: [&str; 2] = ["/j", "/k"];
 const NAMES: usize = 2;
 /// Small, so that the journal switches files often.
 const JOURNAL_BYTES: u64 = 3000;
@@ -151,8 +154,28 @@ struct Node {
     epoch: i32,
 }
 
+thread_local! {
+    /// Whether each start moves the journals: to the first of `VOLUMES`, to the second, and back.
+    static MOVES_JOURNALS: Cell<bool> = const { Cell::new(false) };
+}
+
+fn open(storage: &Arc<dyn Storage>) -> Result<LogManager, OpenError> {
+    let dirs = DIRS.map(PathBuf::from).into();
+    if !MOVES_JOURNALS.get() {
+        return LogManager::open(Arc::clone(storage), dirs);
+    }
+    let storage = Arc::new(LinkingStorage(Arc::clone(storage)));
+    let link = Path::new("/a/durable-0.journal");
+    let next = match storage.read_link(link).map_err(OpenError::at(link))? {
+        None => JournalPlace::Volume(VOLUMES[0].into()),
+        Some(file) if file.starts_with(VOLUMES[0]) => JournalPlace::Volume(VOLUMES[1].into()),
+        Some(_) => JournalPlace::BesideLogs,
+    };
+    Ok(LogManager::open(storage, dirs)?.with_journals(next))
+}
+
 fn start(storage: &Arc<dyn Storage>) -> (LogManager, Vec<FoundLog>) {
-    let logs = LogManager::open(Arc::clone(storage), DIRS.map(PathBuf::from).into()).unwrap();
+    let logs = open(storage).unwrap();
     let found = logs
         .load(&|_| small(), 1, &RecoveryProgress::default())
         .unwrap();
@@ -638,6 +661,11 @@ fn copied(from: &MemStorage) -> CrashStorage {
     }
     let to = CrashStorage::default();
     DIRS.iter().for_each(|dir| copy(from, &to, Path::new(dir)));
+    for volume in VOLUMES.map(Path::new) {
+        if from.exists(volume) {
+            copy(from, &to, volume);
+        }
+    }
     to.file_system(Path::new(DIRS[0])).unwrap().sync().unwrap();
     to
 }
@@ -648,7 +676,9 @@ proptest! {
     #[test]
     fn a_directory_remembers_of_a_replica_what_is_of_this_replica(
         actions in vec(action(), 1..40),
+        moves_journals in any::<bool>(),
     ) {
+        MOVES_JOURNALS.set(moves_journals);
         let mut node = Node::new(Arc::new(MemStorage::default()));
         for action in &actions {
             node.act(action);
@@ -660,7 +690,9 @@ proptest! {
     fn a_crash_at_any_step_leaves_every_replica_as_before_or_as_after(
         actions in vec(action(), 1..24),
         seed in 1u64..u64::MAX,
+        moves_journals in any::<bool>(),
     ) {
+        MOVES_JOURNALS.set(moves_journals);
         let disk = copied(&{
             let empty = MemStorage::default();
             DIRS.iter().for_each(|dir| empty.create_dir_all(Path::new(dir)).unwrap());

@@ -9,9 +9,9 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 
 use super::*;
+use crate::Loss;
 use crate::directory::replica_store::ReplicaStore;
 use crate::integrity::{ReplicaAnswer, ReplicaSource};
-use crate::{Loss, OpenError};
 use dohle_base::disk::fault::{EIO, ENOSPC, FailurePoint, FaultStorage, Op, failure_seeds};
 use dohle_base::types::{NodeId, PartitionId, Zxid};
 
@@ -492,6 +492,12 @@ fn journal() {
 }
 
 #[test]
+fn journal_on_its_own_volume() {
+    MOVES_JOURNALS.set(true);
+    journal();
+}
+
+#[test]
 fn settling_a_truncation_or_a_reset() {
     fail_operation("store, truncation", truncation, 30);
     fail_operation("store, reset", reset, 30);
@@ -530,7 +536,7 @@ fn marker_and_summary() {
 
 /// Starts as a node does, whose last run had the broker epoch 2.
 fn start_node(storage: &Arc<dyn Storage>) -> Result<(LogManager, Vec<FoundLog>), OpenError> {
-    let logs = LogManager::open(Arc::clone(storage), DIRS.map(PathBuf::from).into())?;
+    let logs = open(storage)?;
     let restored = logs.restore_identities(&**storage, NodeId(1))?;
     assert_eq!(restored, [] as [PathBuf; 0]);
     logs.claim(NodeId(1), Some("cluster"))?;
@@ -618,6 +624,12 @@ fn fail_startup(name: &str, stop: fn(&mut Node, &Disk) -> MemStorage, min_points
 fn startup_with_a_journal_replay() {
     let stop = |_: &mut Node, disk: &Disk| disk.after_power_failure(CrashOutcome::Nothing);
     fail_startup("startup, journal replay", stop, 700);
+}
+
+#[test]
+fn startup_that_replays_and_moves_the_journal() {
+    MOVES_JOURNALS.set(true);
+    startup_with_a_journal_replay();
 }
 
 #[test]
