@@ -75,6 +75,11 @@ const RUNS: &[(&str, u64, &str)] = &[
         19,
         "compacted,transactions,tables,undo-deletions,undo-truncation,drain,kill",
     ),
+    (
+        "journal_volume",
+        4,
+        "journal-volume,real-disks,transactions,power-cut,write-error,kill,replace-disk",
+    ),
 ];
 
 /// The slips of the quick suite.

@@ -308,6 +308,10 @@ impl Operator<'_> {
         if self.shared.has(Feature::Switch) {
             return Ok(false);
         }
+        // The clone has another path, so its links would lead to the original's journal.
+        if self.shared.has(Feature::JournalVolume) {
+            return Ok(false);
+        }
         self.promote()?;
         // While the original is idle, nothing in the bucket is newer than the copy's metadata.
         let shared = self.shared;
