@@ -1,11 +1,4 @@
-//! Executes a fetch: reads the available records, and waits for more if there are too few.
-//!
-//! A fetch completes immediately if it asked not to wait, if it found `min_bytes`, or if a partition has an urgent result (an error or a diverging
-//! epoch). An unknown or unauthorized partition is not urgent when the fetch includes a readable one; its error is returned with the rest of the
-//! response.
-//!
-//! Otherwise the fetch joins its partitions' wait lists until enough bytes are readable or it times out, and then reads once more. A `read_committed`
-//! fetch repeats this for as long as it finds too little.
+//! Reads the partitions of a fetch, and executes a fetch without a session. Such a fetch joins its partitions' wait lists for one wait (`fetch_wait`).
 //!
 //! A lookup that would block on the disk waits on a separate thread, without the partition's lock, and is then retried. The other partitions' data, and the
 //! records that follow the response, are read and verified ahead. A partition whose log is
@@ -16,9 +9,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
-use super::fetch_acks::MissedAcks;
+use super::fetch_wait::{Watch, read_and_wait};
 use super::fetch_waiter::FetchWaiter;
 use super::partition::{Isolation, NotRead, Partition, ReadOutcome, ReadRequest, Visit};
 use super::replication_quotas::ReplicationQuotas;
@@ -102,19 +93,6 @@ pub(super) struct Pass {
     pub(super) skipped: Vec<usize>,
 }
 
-impl Pass {
-    /// Whether all readable records are in skipped partitions.
-    fn has_only_skipped_records(&self, targets: &[FetchTarget], isolation: Isolation) -> bool {
-        let has_records = |at: &usize| match (targets.get(*at), self.results.get(*at)) {
-            (Some(target), Some(Ok(outcome))) => {
-                target.request.fetch_offset < outcome.bound(isolation)
-            }
-            _ => false,
-        };
-        self.skipped.iter().any(has_records) && found_bytes(&self.results) == 0
-    }
-}
-
 /// `unflushed` lists the partitions that a follower has not flushed up to their fetch offsets.
 pub async fn fetch(
     cold: &ColdReads,
@@ -122,9 +100,28 @@ pub async fn fetch(
     params: FetchParams<'_>,
     unflushed: Option<&DurableOffsets>,
 ) -> Vec<FetchResult> {
-    let results = wait_and_read(cold, targets, params, &by_partition(unflushed)).await;
-    record_quota(params, &results);
-    results
+    fetch_until(cold, targets, params, unflushed, std::future::pending()).await
+}
+
+/// Like `fetch`, but the wait ends early when `interrupted` resolves.
+pub async fn fetch_until(
+    cold: &ColdReads,
+    targets: &[FetchTarget],
+    params: FetchParams<'_>,
+    unflushed: Option<&DurableOffsets>,
+    interrupted: impl Future<Output = ()>,
+) -> Vec<FetchResult> {
+    let mut watch = ListWatch {
+        cold,
+        targets,
+        params,
+        unflushed: by_partition(unflushed),
+        skipped: Vec::new(),
+        awaits_log: false,
+        waiter: None,
+        has_waited: false,
+    };
+    read_and_wait(&mut watch, params, interrupted).await.1
 }
 
 pub(super) fn by_partition(unflushed: Option<&DurableOffsets>) -> Unflushed {
@@ -135,76 +132,85 @@ pub(super) fn by_partition(unflushed: Option<&DurableOffsets>) -> Unflushed {
     unflushed.collect()
 }
 
-/// Counts the records that are sent to a follower.
-pub(super) fn record_quota(params: FetchParams<'_>, results: &[FetchResult]) {
-    if let Some(replica) = params.follower {
-        for outcome in results.iter().flatten() {
-            let bytes = outcome.slice.as_ref().map_or(0, |slice| slice.len as usize);
-            let quotas = replica.quotas;
-            quotas.record(Side::Leader, outcome.throttled, bytes);
+struct ListWatch<'a> {
+    cold: &'a ColdReads,
+    targets: &'a [FetchTarget],
+    params: FetchParams<'a>,
+    unflushed: Unflushed,
+    skipped: Vec<usize>,
+    /// All readable records are in skipped partitions.
+    awaits_log: bool,
+    /// It is in the partitions' wait lists.
+    waiter: Option<Arc<FetchWaiter>>,
+    has_waited: bool,
+}
+
+impl<'a> Watch for ListWatch<'a> {
+    type Targets = &'a [FetchTarget];
+
+    async fn read(&mut self) -> (Self::Targets, Vec<FetchResult>) {
+        self.unwatch();
+        let (targets, params) = (self.targets, self.params);
+        // A follower could mistake a skipped partition for the end of the leader's log. Only a session can omit it from the response.
+        let may_skip = params.follower.is_none();
+        let Pass { results, skipped } =
+            read_all(self.cold, targets, params, &self.unflushed, may_skip).await;
+        let has_records = |at: &usize| match (targets.get(*at), results.get(*at)) {
+            (Some(target), Some(Ok(outcome))) => {
+                target.request.fetch_offset < outcome.bound(params.isolation)
+            }
+            _ => false,
+        };
+        self.awaits_log = skipped.iter().any(has_records) && found_bytes(&results) == 0;
+        self.skipped = skipped;
+        (targets, results)
+    }
+
+    fn min_wait(&self) -> Option<Duration> {
+        self.awaits_log.then_some(DETACHED_LOG_WAIT)
+    }
+
+    fn is_urgent(&self, targets: &[FetchTarget], _: &[FetchResult]) -> bool {
+        // The waiter does not count committed bytes, so a `read_committed` fetch may have to wait again.
+        let waits_again = self.awaits_log || self.params.isolation == Isolation::ReadCommitted;
+        self.has_waited && !waits_again || targets.iter().all(FetchTarget::is_left_out)
+    }
+
+    fn before_wait(&mut self, targets: &[FetchTarget], results: &[FetchResult], missing: usize) {
+        let waiter = Arc::new(FetchWaiter::new(missing, self.params.isolation));
+        for (at, (target, result)) in targets.iter().zip(results).enumerate() {
+            if let (Ok(partition), Ok(outcome)) = (&target.partition, result) {
+                if !outcome.held_back {
+                    partition.watch(&waiter, outcome);
+                }
+                if self.skipped.binary_search(&at).is_ok() {
+                    partition.watch_return(&waiter);
+                }
+            }
+        }
+        (self.waiter, self.has_waited) = (Some(waiter), true);
+    }
+
+    async fn changed(&mut self, _: usize) {
+        if let Some(waiter) = &self.waiter {
+            waiter.wait().await;
         }
     }
 }
 
-async fn wait_and_read(
-    cold: &ColdReads,
-    targets: &[FetchTarget],
-    params: FetchParams<'_>,
-    unflushed: &Unflushed,
-) -> Vec<FetchResult> {
-    // A follower could mistake a skipped partition for the end of the leader's log. Only a session can omit it from the response.
-    let read = || read_all(cold, targets, params, unflushed, params.follower.is_none());
-    let mut pass = read().await;
-    let started = Instant::now();
-    let mut acks = MissedAcks::of(targets, &pass.results, params.isolation);
-    while acks.wait(targets, &pass.results).await {
-        pass.results.clear();
-        pass = read().await;
-    }
-    let is_downloading = params.follower.is_none()
-        && pass
-            .results
-            .iter()
-            .flatten()
-            .any(|outcome| outcome.held_back);
-    let awaits_log = pass.has_only_skipped_records(targets, params.isolation);
-    let max_wait = match awaits_log {
-        true => params.max_wait.max(DETACHED_LOG_WAIT),
-        false => params.max_wait,
-    };
-    if targets.iter().all(FetchTarget::is_left_out) || max_wait.is_zero() && !is_downloading {
-        return require_certain_leadership(pass.results);
-    }
-    let min_bytes = params
-        .min_bytes
-        .max(usize::from(is_downloading || awaits_log));
-    loop {
-        let found = found_bytes(&pass.results);
-        if found >= min_bytes || must_not_wait(targets, &pass.results, params.isolation) {
-            return pass.results;
-        }
-        let standing = RegisteredWaiter::new(targets, &pass, params, min_bytes - found);
-        let deadline = started + max_wait.max(standing.download_wait);
-        let woken = tokio::time::timeout_at(deadline, standing.waiter.wait()).await;
-        drop(standing);
-        drop(pass);
-        pass = read().await;
-        // The waiter counted uncommitted bytes too, so a `read_committed` fetch has to recount.
-        let reads_again = params.isolation == Isolation::ReadCommitted
-            || pass.has_only_skipped_records(targets, params.isolation);
-        if woken.is_err() || !reads_again {
-            return require_certain_leadership(pass.results);
+impl ListWatch<'_> {
+    fn unwatch(&mut self) {
+        if let Some(waiter) = self.waiter.take() {
+            let partitions = self.targets.iter().flat_map(|target| &target.partition);
+            partitions.for_each(|partition| partition.unwatch(&waiter));
         }
     }
 }
 
-/// Returns NOT_LEADER_OR_FOLLOWER for partitions whose leadership was not certain throughout the read.
-pub(super) fn require_certain_leadership(results: Vec<FetchResult>) -> Vec<FetchResult> {
-    let sure = results.into_iter().map(|result| match result {
-        Ok(outcome) if outcome.is_unsure => Err(ErrorCode::NotLeaderOrFollower),
-        result => result,
-    });
-    sure.collect()
+impl Drop for ListWatch<'_> {
+    fn drop(&mut self) {
+        self.unwatch();
+    }
 }
 
 /// Without `may_skip`, the read waits for detached logs.
@@ -430,75 +436,4 @@ pub(super) fn found_bytes(results: &[FetchResult]) -> usize {
         .filter_map(|outcome| outcome.slice.as_ref())
         .map(|slice| slice.len as usize)
         .sum()
-}
-
-/// Whether any partition requires an immediate response. As in Kafka, this includes a partition with more data than a single read returns, and one
-/// whose fetch offset is beyond what the reader may see.
-pub(super) fn must_not_wait(
-    targets: &[FetchTarget],
-    results: &[FetchResult],
-    isolation: Isolation,
-) -> bool {
-    targets
-        .iter()
-        .zip(results)
-        .any(|(target, result)| match result {
-            Ok(outcome) => {
-                outcome.diverging.is_some()
-                    || outcome.preferred.is_some()
-                    || outcome.more_readable
-                    || target.request.fetch_offset > outcome.bound(isolation)
-            }
-            Err(_) => !target.is_left_out(),
-        })
-}
-
-/// A waiter's entry in its partitions' lists. Removed on drop, however the wait ends.
-struct RegisteredWaiter<'a> {
-    targets: &'a [FetchTarget],
-    waiter: Arc<FetchWaiter>,
-    /// `remote.fetch.max.wait.ms` if a download is in progress, and otherwise zero.
-    download_wait: Duration,
-}
-
-impl<'a> RegisteredWaiter<'a> {
-    fn new(
-        targets: &'a [FetchTarget],
-        Pass { results, skipped }: &Pass,
-        params: FetchParams<'_>,
-        missing: usize,
-    ) -> Self {
-        let waiter = Arc::new(FetchWaiter::new(missing, params.isolation));
-        let mut download_wait = Duration::ZERO;
-        for (target, result) in targets.iter().zip(results) {
-            let (Ok(partition), Ok(outcome)) = (&target.partition, result) else {
-                continue;
-            };
-            if !outcome.held_back {
-                partition.watch(&waiter, outcome);
-            } else if params.follower.is_none() {
-                download_wait = partition.watch_download(&waiter, target.request.fetch_offset);
-            }
-        }
-        for target in skipped.iter().filter_map(|at| targets.get(*at)) {
-            if let Ok(partition) = &target.partition {
-                partition.watch_return(&waiter);
-            }
-        }
-        Self {
-            targets,
-            waiter,
-            download_wait,
-        }
-    }
-}
-
-impl Drop for RegisteredWaiter<'_> {
-    fn drop(&mut self) {
-        for target in self.targets {
-            if let Ok(partition) = &target.partition {
-                partition.unwatch(&self.waiter);
-            }
-        }
-    }
 }

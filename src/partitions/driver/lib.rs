@@ -7,6 +7,7 @@ mod change_inbox;
 pub mod connection_failures;
 pub mod fetch;
 mod fetch_acks;
+mod fetch_wait;
 pub mod fetch_waiter;
 mod handle;
 pub mod handover;

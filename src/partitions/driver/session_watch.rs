@@ -1,25 +1,19 @@
 //! Executes the incremental fetches of a follower's or consumer's session, and reads only the partitions that have changed.
 //!
-//! The session owns its watch. A fetch completes under the same conditions as one without a session (`fetch.rs`).
+//! The session owns its watch. `fetch_wait` decides when a fetch completes.
 //!
 //! Invariant: every partition of the session is either active, so that the next fetch reads it, or has a subscription that makes it active when it
 //! changes. A follower's heartbeat counts only for subscribed partitions, so the subscription ends when a read fails or the session drops the partition.
 
-use std::pin::pin;
-use std::sync::Arc;
-use std::time::Duration;
-
 use super::change_inbox::OwnedInbox;
-use super::fetch::{
-    self, FetchParams, FetchResult, FetchTarget, Unflushed, found_bytes, must_not_wait,
-};
-use super::fetch_acks::{MissedAcks, misses_acks};
-use super::fetch_waiter::FetchWaiter;
+use super::fetch::{self, FetchParams, FetchResult, FetchTarget, Unflushed, found_bytes};
+use super::fetch_acks::misses_acks;
+use super::fetch_wait::{Watch, read_and_wait};
 use super::partition::{Isolation, ReadOutcome};
 use super::partitions::Partitions;
 use crate::storage::cold_reads::ColdReads;
 use dohle_base::types::{NodeId, PartitionId};
-use dohle_host::{monotonic_clock, step_clock};
+use dohle_host::monotonic_clock;
 use dohle_partition_logic::active_partitions::ActivePartitions;
 use dohle_partition_logic::fetch_session::{FetchKey, FetchPartition, FetchSession, FetchTopic};
 use dohle_partition_logic::partition_changes::Interest;
@@ -99,63 +93,19 @@ impl SessionWatch {
         interrupted: impl Future<Output = ()>,
     ) -> Read {
         self.begin(fetch);
-        yield_to_producers(fetch).await;
-        let (params, unflushed) = (fetch.params, fetch::by_partition(fetch.unflushed));
-        let (started, mut interrupted) = (step_clock::recent_for_timer(), pin!(interrupted));
-        let (mut has_waited, mut is_last) = (false, false);
-        loop {
-            let active = self.subscribe_active(fetch, &locate);
-            let (mut targets, mut results) = read_attached(fetch, active, &unflushed).await;
-            if !has_waited {
-                let mut acks = MissedAcks::of(&targets, &results, params.isolation);
-                while acks.wait(&targets, &results).await {
-                    results.clear();
-                    let active = self.subscribe_active(fetch, &locate);
-                    (targets, results) = read_attached(fetch, active, &unflushed).await;
-                }
-            }
-            self.on_read(fetch, &targets, &results);
-            let download = watch_downloads(params, &targets, &results);
-            let max_wait = download
-                .as_ref()
-                .map_or(params.max_wait, |(_, wait)| params.max_wait.max(*wait));
-            let min_bytes = params.min_bytes.max(usize::from(download.is_some()));
-            let missing = min_bytes.saturating_sub(found_bytes(&results));
-            is_last |= step_clock::recent_for_timer() >= started + max_wait
-                || has_waited && results.iter().flatten().any(|outcome| outcome.is_unsure);
-            if is_last || missing == 0 || is_urgent(fetch, &targets, &results) {
-                if is_last {
-                    results = fetch::require_certain_leadership(results);
-                }
-                self.settle(&targets, &results, |_, _| true);
-                fetch::record_quota(params, &results);
-                if params.follower.is_some() {
-                    self.active
-                        .on_follower_response(found_bytes(&results), params.max_bytes);
-                }
-                return (targets, results);
-            }
-            self.settle(&targets, &results, |key, outcome| {
-                fetch.session.sent_offsets(key)
-                    == Some((outcome.high_watermark, outcome.log_start_offset))
-            });
-            drop((targets, results));
-            let downloaded = async {
-                match &download {
-                    Some((waiter, _)) => waiter.wait().await,
-                    None => std::future::pending().await,
-                }
-            };
-            has_waited = true;
-            is_last = tokio::select! {
-                biased;
-                () = &mut interrupted => true,
-                () = self.inbox.wait(missing) => false,
-                () = downloaded => true,
-                () = tokio::time::sleep_until(started + max_wait) => true,
-            };
-            yield_to_producers(fetch).await;
+        let mut turn = Turn {
+            watch: self,
+            fetch,
+            locate,
+            unflushed: fetch::by_partition(fetch.unflushed),
+        };
+        let (targets, results) = read_and_wait(&mut turn, fetch.params, interrupted).await;
+        self.settle(&targets, &results, |_, _| true);
+        if fetch.params.follower.is_some() {
+            self.active
+                .on_follower_response(found_bytes(&results), fetch.params.max_bytes);
         }
+        (targets, results)
     }
 
     fn begin(&mut self, fetch: SessionFetch<'_>) {
@@ -264,18 +214,46 @@ impl SessionWatch {
     }
 }
 
-/// Omits the partitions whose logs are detached. They stay active, and the return of a log notifies its subscription.
-async fn read_attached(
-    fetch: SessionFetch<'_>,
-    mut targets: Vec<FetchTarget>,
-    unflushed: &Unflushed,
-) -> Read {
-    let mut pass = fetch::read_all(fetch.cold, &targets, fetch.params, unflushed, true).await;
-    for &at in pass.skipped.iter().rev() {
-        targets.remove(at);
-        drop(pass.results.remove(at));
+/// A session's watch during one fetch.
+struct Turn<'a, L> {
+    watch: &'a mut SessionWatch,
+    fetch: SessionFetch<'a>,
+    locate: L,
+    unflushed: Unflushed,
+}
+
+impl<L: Fn(FetchKey, FetchPartition) -> FetchTarget> Watch for Turn<'_, L> {
+    type Targets = Vec<FetchTarget>;
+
+    /// Omits the partitions whose logs are detached. They stay active, and the return of a log notifies its subscription.
+    async fn read(&mut self) -> Read {
+        let fetch = self.fetch;
+        yield_to_producers(fetch).await;
+        let mut targets = self.watch.subscribe_active(fetch, &self.locate);
+        let mut pass =
+            fetch::read_all(fetch.cold, &targets, fetch.params, &self.unflushed, true).await;
+        for &at in pass.skipped.iter().rev() {
+            targets.remove(at);
+            drop(pass.results.remove(at));
+        }
+        self.watch.on_read(fetch, &targets, &pass.results);
+        (targets, pass.results)
     }
-    (targets, pass.results)
+
+    fn is_urgent(&self, targets: &[FetchTarget], results: &[FetchResult]) -> bool {
+        is_urgent(self.fetch, targets, results)
+    }
+
+    fn before_wait(&mut self, targets: &[FetchTarget], results: &[FetchResult], _: usize) {
+        let session = self.fetch.session;
+        self.watch.settle(targets, results, |key, outcome| {
+            session.sent_offsets(key) == Some((outcome.high_watermark, outcome.log_start_offset))
+        });
+    }
+
+    async fn changed(&mut self, missing: usize) {
+        self.watch.inbox.wait(missing).await;
+    }
 }
 
 /// Lets the produce requests that have already arrived append first, so that they share one response to a busy follower. The scheduler would
@@ -303,31 +281,6 @@ fn is_urgent(fetch: SessionFetch<'_>, targets: &[FetchTarget], results: &[FetchR
         }
     };
     let left_out = targets.iter().filter(|target| target.is_left_out());
-    must_not_wait(targets, results, fetch.params.isolation)
-        || fetch.params.follower.is_some() && targets.iter().zip(results).any(follower_needs)
+    fetch.params.follower.is_some() && targets.iter().zip(results).any(follower_needs)
         || left_out.count() == fetch.session.partition_count()
-}
-
-/// If a consumer's records are being downloaded from the remote tier, returns a waiter for the downloads, and how long to wait for them.
-fn watch_downloads(
-    params: FetchParams<'_>,
-    targets: &[FetchTarget],
-    results: &[FetchResult],
-) -> Option<(Arc<FetchWaiter>, Duration)> {
-    let mut download = None;
-    for (target, result) in targets.iter().zip(results) {
-        if let (Ok(partition), Ok(outcome), None) = (&target.partition, result, params.follower)
-            && outcome.held_back
-        {
-            let new = || {
-                (
-                    Arc::new(FetchWaiter::new(1, params.isolation)),
-                    Duration::ZERO,
-                )
-            };
-            let (waiter, wait) = download.get_or_insert_with(new);
-            *wait = partition.watch_download(waiter, target.request.fetch_offset);
-        }
-    }
-    download
 }

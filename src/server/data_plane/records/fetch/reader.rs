@@ -1,7 +1,6 @@
 //! Finds and authorizes the partitions of a fetch, and reads them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::{Caller, may_replicate};
 use crate::RequestContext;
@@ -9,7 +8,7 @@ use dohle_base::config::ReplicaSelector;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId};
 use dohle_controller::image::BrokerRegistration;
-use dohle_partition_driver::fetch::{FetchParams, FetchResult, FetchTarget, fetch};
+use dohle_partition_driver::fetch::{FetchParams, FetchResult, FetchTarget, fetch_until};
 use dohle_partition_driver::partition::Partition;
 use dohle_partition_driver::session_watch::{Read, SessionFetch, SessionWatch};
 use dohle_partition_logic::fetch_session::{FetchKey, FetchPartition, FetchSession, FetchTopic};
@@ -32,11 +31,8 @@ impl Reader<'_> {
             .into_iter()
             .map(|(key, request)| locate(key, request));
         let targets: Vec<FetchTarget> = targets.collect();
-        let results = tokio::select! {
-            biased;
-            results = fetch(&node.cold_reads, &targets, self.params, self.unflushed) => results,
-            () = self.interrupted() => self.read_now(&targets).await,
-        };
+        let (cold, interrupted) = (&node.cold_reads, self.interrupted());
+        let results = fetch_until(cold, &targets, self.params, self.unflushed, interrupted).await;
         (targets, results)
     }
 
@@ -66,14 +62,6 @@ impl Reader<'_> {
             () = self.ctx.activity.fetch_interrupt.wait(id) => {}
             () = self.ctx.node.waits_given_up() => {}
         }
-    }
-
-    async fn read_now(&self, targets: &[FetchTarget]) -> Vec<FetchResult> {
-        let params = FetchParams {
-            max_wait: Duration::ZERO,
-            ..self.params
-        };
-        fetch(&self.ctx.node.cold_reads, targets, params, self.unflushed).await
     }
 
     fn locator(&self) -> impl Fn(FetchKey, FetchPartition) -> FetchTarget {
