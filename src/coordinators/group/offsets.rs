@@ -6,7 +6,8 @@
 //! The offsets of a `KeptTopic` move to a name that no topic can have, and stay there until the topic's record is removed. To an earlier release,
 //! they are the offsets of a deleted topic, so it hides and deletes them.
 
-use std::collections::BTreeSet;
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{DecisionContext, GroupConfig, streams};
@@ -439,41 +440,42 @@ pub(crate) fn delete_topics(
     let deleted: BTreeSet<(&str, TopicId)> =
         topics.iter().map(|(name, id)| (&**name, *id)).collect_set();
     let is_gone = |name: &str, id: TopicId| id.is_zero() || deleted.contains(&(name, id));
-    // Some offsets lack their topic's id.
-    let id_of = |name: &str| {
-        topics
-            .iter()
-            .find(|(own, _)| **own == *name)
-            .map(|(_, id)| *id)
+    let id_of = |name: &str, _: TimestampMs| {
+        let mut topics = topics.iter();
+        topics.find(|(own, _)| **own == *name).map(|(_, id)| *id)
     };
-    let kept_id = |name: &str, id: TopicId| {
-        let id = if id.is_zero() { id_of(name)? } else { id };
-        KeptTopic::exists(&cluster.image, id).then_some(id)
-    };
-    delete_for_deleted_topics(hard, Some(&names), is_gone, kept_id, turn);
+    delete_for_deleted_topics(hard, (cluster, Some(&names)), is_gone, id_of, turn);
 }
 
-/// Like `delete_topics`, for topics that were deleted while these groups had no coordinator.
+/// Like `delete_topics`, for topics that were deleted while these groups had no coordinator. An offset without a topic id belongs to the first
+/// kept topic of its name that was deleted after the commit.
 pub(crate) fn delete_lost_topics(
     hard: &GroupCoordinatorState,
     cluster: &Cluster,
     turn: &mut DecisionContext<'_>,
 ) {
-    let kept_id = |_: &str, id| KeptTopic::exists(&cluster.image, id).then_some(id);
-    delete_for_deleted_topics(
-        hard,
-        None,
-        |name, id| cluster.has_lost(name, id),
-        kept_id,
-        turn,
-    );
+    let deletions = LazyCell::new(|| {
+        let kept = cluster.image.service_records::<KeptTopic>();
+        let dated = kept.map(|(id, kept)| {
+            let time = kept.time.unwrap_or(TimestampMs(i64::MAX));
+            ((kept.definition.name, time), id)
+        });
+        BTreeMap::from_iter(dated)
+    });
+    let id_of = |name: &str, committed: TimestampMs| {
+        let ((next, _), id) = deletions.range((name.to_owned(), committed)..).next()?;
+        (next == name).then_some(*id)
+    };
+    let is_gone = |name: &str, id: TopicId| cluster.has_lost(name, id);
+    delete_for_deleted_topics(hard, (cluster, None), is_gone, id_of, turn);
 }
 
+/// `id_of` finds the topic of an offset that lacks the id, from the topic's name and the commit time.
 fn delete_for_deleted_topics(
     hard: &GroupCoordinatorState,
-    names: Option<&BTreeSet<Arc<str>>>,
+    (cluster, names): (&Cluster, Option<&BTreeSet<Arc<str>>>),
     is_gone: impl Fn(&str, TopicId) -> bool,
-    kept_id: impl Fn(&str, TopicId) -> Option<TopicId>,
+    id_of: impl Fn(&str, TimestampMs) -> Option<TopicId>,
     turn: &mut DecisionContext<'_>,
 ) {
     let committed = match names {
@@ -483,21 +485,23 @@ fn delete_for_deleted_topics(
     for offsets in committed {
         let (group, topic) = (offsets.group, offsets.topic);
         for (partition, offset) in offsets.partitions() {
-            if !is_gone(topic, offset.value.topic_id) {
+            let mut value = offset.value;
+            if value.topic_id.is_zero() {
+                value.topic_id = id_of(topic, value.commit_timestamp).unwrap_or(TopicId::ZERO);
+            }
+            if !is_gone(topic, value.topic_id) {
                 continue;
             }
-            match kept_id(topic, offset.value.topic_id) {
-                Some(_) if is_kept_name(topic) => continue,
-                Some(topic_id) => turn.out.records.push(Record::OffsetCommit {
+            if KeptTopic::exists(&cluster.image, value.topic_id) {
+                if is_kept_name(topic) {
+                    continue;
+                }
+                turn.out.records.push(Record::OffsetCommit {
                     group: group.clone(),
-                    topic: kept_name(topic_id),
+                    topic: kept_name(value.topic_id),
                     partition,
-                    value: Some(OffsetCommitValue {
-                        topic_id,
-                        ..offset.value
-                    }),
-                }),
-                None => {}
+                    value: Some(value),
+                });
             }
             let tombstone = Record::tombstone_of_offset(group, topic, partition);
             turn.out.records.push(tombstone);

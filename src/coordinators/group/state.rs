@@ -297,7 +297,8 @@ impl GroupCoordinatorState {
                 .partitions()
                 .map(move |(index, at)| (offsets.group, index, at))
         });
-        all.filter(|(.., at)| at.value.topic_id == id).collect()
+        all.filter(|(.., at)| [id, TopicId::ZERO].contains(&at.value.topic_id))
+            .collect()
     }
 
     pub(crate) fn offset_store(&self) -> &OffsetStore {

@@ -8,9 +8,11 @@ use super::harness::{Event, Harness, config};
 use crate::GroupCoordinatorShard;
 use crate::command::*;
 use crate::consumer::{TopicPartitions, Visibility};
-use dohle_base::types::{Offset, TopicId};
+use dohle_base::types::{NodeId, Offset, TopicId};
 use dohle_controller::command::Command as ControllerCommand;
-use dohle_controller::testing::{cluster_of, make, run, topic};
+use dohle_controller::kept_topics::DeletionPeriod;
+use dohle_controller::records::services::ServiceRecord as _;
+use dohle_controller::testing::{self, cluster_of, make, run, topic};
 
 fn commit(harness: &mut Harness, name: &str, topic_id: TopicId) {
     harness.request(Request::OffsetCommit(OffsetCommit::without_member(
@@ -83,6 +85,36 @@ fn a_topic_recreated_without_a_coordinator_starts_without_offsets() {
         let expected: &[&str] = if stores { &["old", "stays"] } else { &all };
         assert_eq!(stored, expected);
     }
+}
+
+#[test]
+fn an_offset_without_a_topic_id_follows_a_topic_that_was_kept_without_a_coordinator() {
+    let mut harness = Harness::new(config());
+    let mut image = cluster_of(&[(1, None)]);
+    let period = DeletionPeriod::new(1000, Uuid::nil());
+    testing::commit(
+        &mut image,
+        &[DeletionPeriod::to_record(&NodeId(1), Some(&period))],
+    );
+    make(&mut image, vec![topic("live", 1, 1), topic("old", 1, 1)]);
+    harness.command(Command::Metadata(Arc::new(image.clone())));
+    commit(&mut harness, "live", TopicId::ZERO);
+    commit(&mut harness, "old", TopicId::ZERO);
+    harness.unload();
+
+    let id = image.topic_id("old").unwrap();
+    run(&mut image, ControllerCommand::DeleteTopics(vec![id]));
+    make(&mut image, vec![topic("old", 1, 1)]);
+    harness.soft = GroupCoordinatorShard::new(harness.config.clone());
+    harness.command(Command::Load);
+    harness.command(Command::Metadata(Arc::new(image)));
+    assert_eq!(fetched(&mut harness, None), ["live"]);
+    let kept = harness.hard.kept_offsets("old", id);
+    let kept = Vec::from_iter(
+        kept.iter()
+            .map(|(.., at)| (at.value.topic_id, at.value.offset)),
+    );
+    assert_eq!(kept, [(id, Offset(5))]);
 }
 
 /// A consumer's first heartbeat.
