@@ -1,4 +1,4 @@
-//! The task that deletes redundant strays. `dohle_partition_logic::stray_check` decides. A broker without strays does no work here.
+//! The task that deletes redundant strays, and those of purged topics. `dohle_partition_logic::stray_check` decides. A broker without strays does no work here.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -16,6 +16,7 @@ use crate::hooks::Hooks;
 use crate::peer_requests::{self, PeerHandler, PeerRequest, PeerResponse};
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 use dohle_controller::MetadataImage;
+use dohle_controller::kept_topics::PurgedTopic;
 use dohle_host::log_limit::LogLimit;
 use dohle_host::task::spawn_blocking;
 use dohle_log::{LogManager, ReplicaStore, Stray};
@@ -132,6 +133,13 @@ fn find_candidates(
             warn_of(store, &error);
         }
         for stray in store.strays() {
+            if stray
+                .topic_id
+                .is_some_and(|id| PurgedTopic::erases(image, id))
+            {
+                erase(store, &stray);
+                continue;
+            }
             let Some(Review::Compare(leader, leader_epoch)) = review_stray(image, &stray) else {
                 continue;
             };
@@ -186,6 +194,15 @@ async fn compare(node: &Node, leader: NodeId, candidates: &[Candidate]) {
         }
     });
     settled.await.unwrap_or_default();
+}
+
+fn erase(store: &ReplicaStore, stray: &Stray) {
+    match store.delete_stray(stray) {
+        Ok(()) => {
+            dohle_base::info!(dir = %stray.path.display(), bytes = stray.bytes, "deleted a stray log, because its topic was purged");
+        }
+        Err(error) => warn_of(store, &error),
+    }
 }
 
 fn settle(store: &ReplicaStore, stray: &Stray, is_redundant: bool) {

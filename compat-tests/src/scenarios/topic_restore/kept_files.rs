@@ -18,7 +18,7 @@ use crate::broker::{Broker, run_dohle};
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::spoken;
 
-pub(super) const SCENARIOS: [(&str, OnBroker); 14] = [
+pub(super) const SCENARIOS: [(&str, OnBroker); 15] = [
     ("kept_files_survive_a_crash_and_are_not_copied", crash),
     ("kept_files_have_every_acknowledged_record", under_load),
     ("kept_files_undo_a_trim", trim),
@@ -39,6 +39,10 @@ pub(super) const SCENARIOS: [(&str, OnBroker); 14] = [
     ("kept_files_need_the_option", without_option),
     ("kept_files_of_replicas_that_were_down", stopped_replicas),
     ("kept_files_of_replicas_that_were_lost", lost_replicas),
+    (
+        "kept_files_are_purged_on_a_broker_that_was_down",
+        missed_purge,
+    ),
 ];
 
 const OPTIONS: [&str; 3] = [
@@ -384,5 +388,19 @@ fn lost_replicas(_shared: &str) -> Result<()> {
             !own.replicas.contains(&2)
         })?;
         ensure_replicas_have(&cluster, &values("orders"))
+    })
+}
+
+fn missed_purge(_shared: &str) -> Result<()> {
+    let cluster = cluster_with_orders(&[1, 2])?;
+    cluster.kill(2)?;
+    spoken::shown(&cluster.address(1), "orders", |own| own.in_sync == 1)?;
+    on_cluster(&cluster, "topics delete orders")?;
+    wait::eventually("the purge", || {
+        on_cluster(&cluster, "topics purge orders --yes")
+    })?;
+    cluster.restart(2)?;
+    wait::soon("the broker deletes its replica", || {
+        Ok(directories(&cluster.data_dir(2))?.is_empty())
     })
 }

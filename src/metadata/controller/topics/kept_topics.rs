@@ -142,6 +142,31 @@ impl KeptTopic {
     }
 }
 
+/// When an operator has purged a deleted topic. A broker that has missed the deletion erases its strays of that topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct PurgedTopic(#[n(0)] pub TimestampMs);
+
+impl ServiceRecord for PurgedTopic {
+    const NAME: &'static str = "transient.purged.topic";
+    type Key = TopicId;
+}
+
+impl OpaqueRecord for PurgedTopic {}
+
+impl PurgedTopic {
+    /// False if an adoption has brought the id back.
+    pub fn erases(image: &MetadataImage, id: TopicId) -> bool {
+        image.has_service_record::<Self>(&id) && image.topic_by_id(id).is_none()
+    }
+
+    /// The oldest record, if no further one fits.
+    pub fn to_evict(image: &MetadataImage) -> Option<TopicId> {
+        let is_full = image.service_keys::<Self>().count() >= MAX_DELETED_TOPICS;
+        let all = is_full.then(|| image.service_records::<Self>())?;
+        all.min_by_key(|(_, purged)| purged.0).map(|(id, _)| id)
+    }
+}
+
 /// The records that accompany the deletion of these topics.
 pub(crate) fn on_deletion(
     image: &MetadataImage,
@@ -285,6 +310,19 @@ mod tests {
         assert_eq!((kept.period_ms, kept.unsaved.len()), (500, 0));
         let in_sync = &kept.partitions[0].in_sync;
         assert_eq!((in_sync.len(), in_sync[0]), (2, leader));
+    }
+
+    #[test]
+    fn a_purge_erases_only_a_deleted_topic() {
+        let mut image = cluster_of(&[(1, None)]);
+        let made = make(&mut image, vec![topic("a", 1, 1), topic("b", 1, 1)]);
+        let (purged, other) = (made[0].id, made[1].id);
+        let record = PurgedTopic::to_record(&purged, Some(&PurgedTopic(TimestampMs(1))));
+        commit(&mut image, &[record]);
+        assert!(!PurgedTopic::erases(&image, purged));
+        run(&mut image, Command::DeleteTopics(vec![purged, other]));
+        assert!(PurgedTopic::erases(&image, purged) && !PurgedTopic::erases(&image, other));
+        assert_eq!(PurgedTopic::to_evict(&image), None);
     }
 
     #[test]

@@ -17,7 +17,7 @@ use dohle_controller::MetadataImage;
 use dohle_controller::command::ApiError;
 use dohle_controller::deleted_topics::{DeletedTopic, GRACE_OPTION, is_restorable};
 use dohle_controller::kept_topics::{
-    DELETION_GRACE_OPTION, DeletionPeriod, KeptTopic, Trim, Trims,
+    DELETION_GRACE_OPTION, DeletionPeriod, KeptTopic, PurgedTopic, Trim, Trims,
 };
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::records::services::OpaqueRecord;
@@ -149,11 +149,15 @@ pub(crate) async fn maintain(node: &Node, in_use: &BTreeSet<TopicId>) -> Result<
 
 /// Lets the replicas discard all kept files of a live or deleted topic.
 pub(crate) async fn purge(node: &Node, id: TopicId) -> Result<(), ApiError> {
-    let keys = Vec::from_iter(
-        node.metadata()
-            .service_keys::<Trims>()
-            .filter(|key| key.0 == id),
-    );
+    let image = node.metadata();
+    if image.topic_by_id(id).is_none() {
+        if let Some(oldest) = PurgedTopic::to_evict(&image) {
+            update::<PurgedTopic>(node, &oldest, |_| None).await?;
+        }
+        let purged = PurgedTopic(node.now());
+        update::<PurgedTopic>(node, &id, |_| Some(purged)).await?;
+    }
+    let keys = Vec::from_iter(image.service_keys::<Trims>().filter(|key| key.0 == id));
     for key in keys {
         update::<Trims>(node, &key, |_| None).await?;
     }
