@@ -224,6 +224,10 @@ fn open_transaction(_shared: &str) -> Result<()> {
     run(&broker, "topics delete orders")?;
     ensure_refused(&broker, "topics restore orders", "is still open")?;
     producer.abort_transaction(wait::SOON)?;
+    let preview = wait::eventually("the preview", || {
+        run(&broker, "topics restore orders --dry-run --json")
+    })?;
+    ensure!(preview.contains("end in open transactions"), "{preview}");
     wait::eventually("the restore", || run(&broker, "topics restore orders"))?;
     commit(&producer, "next")?;
     let expected = [values("orders"), vec!["committed".into(), "next".into()]].concat();

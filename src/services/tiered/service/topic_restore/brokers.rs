@@ -157,6 +157,9 @@ pub(super) async fn transaction_obstacle(
     })
 }
 
+/// As in Kafka, a coordinator writes no marker to a deleted partition, and keeps no history of outcomes.
+pub(super) const ABORTED_TRANSACTIONS: &str = "Their records are restored as aborted, even if their producers have committed them in other topics since";
+
 /// Followers serve consumers too. Without `names_clients`, the result only counts them.
 async fn consumers(
     node: &Node,

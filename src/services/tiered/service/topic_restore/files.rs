@@ -14,6 +14,7 @@ use futures_util::future::join;
 use super::Restorer;
 use super::api::{Preview, Restorable, Wanted};
 use super::backup_plan::describe;
+use super::brokers::ABORTED_TRANSACTIONS;
 use super::loader::{Loader, local};
 use super::preview::{Visibility, limited, retention_problem, span};
 use super::sources::trimmed_topics;
@@ -124,6 +125,16 @@ impl Found {
             ..History::default()
         }
     }
+}
+
+fn transaction_warning(parts: &[Part]) -> Option<String> {
+    let open = parts
+        .iter()
+        .filter(|part| part.log.aborted_transactions > 0);
+    let count = open.count();
+    (count > 0).then(|| {
+        format!("the files end in open transactions, in {count} of {} partitions. {ABORTED_TRANSACTIONS}", parts.len())
+    })
 }
 
 /// The registered brokers that have not responded to the survey.
@@ -273,6 +284,7 @@ impl Restorer {
             format!("some deleted records are unavailable, and brokers that may keep them are not running; start broker {brokers}. To restore the remaining records, add --skip-missing")
         }));
         preview.warnings.extend(unavailable);
+        preview.warnings.extend(transaction_warning(&parts));
         let (total, expiring) = parts.iter().fold((0, 0), |(total, expiring), part| {
             (total + part.bytes(), expiring + part.expiring_bytes)
         });

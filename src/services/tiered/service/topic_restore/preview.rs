@@ -9,12 +9,12 @@ use tokio::time::timeout;
 
 use super::Restorer;
 use super::api::{Preview, STALE_BACKUP, Wanted};
-use super::brokers::{self, STORED_POSITIONS};
+use super::brokers::{self, ABORTED_TRANSACTIONS, STORED_POSITIONS};
 use super::sources::overrides;
 use crate::backup::requests::BackupRequest;
 use crate::ownership::shared::wait_for_permit;
 use dohle_base::config::{self, TopicConfig};
-use dohle_base::internal_topics::{METADATA_TOPIC, SCHEMAS};
+use dohle_base::internal_topics::{METADATA_TOPIC, SCHEMAS, TRANSACTION_STATE};
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicPartition, random_uuid};
 use dohle_client::{FoundOffsets, When};
 use dohle_controller::lineage::Lineage;
@@ -147,11 +147,29 @@ fn space_problem(
     })
 }
 
-fn unsaved_trim(image: &MetadataImage, source: &Source) -> Option<String> {
-    let UnsavedTrim(time) = image.service_record(&source.id).ok()??;
-    (time > source.graces.since?).then(|| {
-        "the backup failed before records were deleted, so some of those may be missing".to_owned()
-    })
+/// The warnings that follow from the way in which the source's records were deleted.
+fn deletion_warnings(image: &MetadataImage, restore: &Restore) -> Vec<String> {
+    let source = &restore.source;
+    let is_from_backup = source.deleted_at.is_some() && !restore.reads_files;
+    let is_stale = is_from_backup && image.has_service_record::<StaleBackup>(&source.id);
+    let mut warnings = Vec::from_iter(is_stale.then(|| STALE_BACKUP.to_owned()));
+    let trim = image
+        .service_record::<UnsavedTrim>(&source.id)
+        .ok()
+        .flatten();
+    let times = trim.zip(source.graces.since);
+    if times.is_some_and(|(trim, since)| trim.0 > since) {
+        warnings.push(
+            "the backup failed before records were deleted, so some of those may be missing"
+                .to_owned(),
+        );
+    }
+    if is_from_backup && image.topic(TRANSACTION_STATE).is_some() {
+        warnings.push(format!(
+            "transactions may have been open at the deletion. {ABORTED_TRANSACTIONS}"
+        ));
+    }
+    warnings
 }
 
 /// Why a restore may not delete `old`, whatever its offsets.
@@ -441,15 +459,7 @@ impl Restorer {
                 brokers::transaction_obstacle(&self.node, &wanted.name, restore.takes_over_name());
             preview.obstacles.extend(transaction.await);
         }
-        let is_stale = image.has_service_record::<StaleBackup>(&restore.source.id)
-            && !is_live
-            && !restore.reads_files;
-        preview
-            .warnings
-            .extend(is_stale.then(|| STALE_BACKUP.to_owned()));
-        preview
-            .warnings
-            .extend(unsaved_trim(&image, &restore.source));
+        preview.warnings.extend(deletion_warnings(&image, &restore));
         self.examine_groups(&restore, &mut preview).await?;
         let step = restore.creation(&[]);
         let validation = RestoreCommand {
