@@ -29,17 +29,17 @@ pub(super) enum Adoption {
 }
 
 impl Partitions {
+    fn online_stores(&self) -> impl Iterator<Item = &ReplicaStore> {
+        let stores = self.logs.stores().iter();
+        stores.filter(|store| store.dir().is_online())
+    }
+
     /// The kept logs of one partition, or all of them, in the online directories.
     pub fn kept(
         &self,
         key: Option<(TopicId, PartitionId)>,
     ) -> Vec<(&ReplicaStore, Arc<KeptFolder>)> {
-        let stores = self
-            .logs
-            .stores()
-            .iter()
-            .filter(|store| store.dir().is_online());
-        let folders = stores.flat_map(|store| {
+        let folders = self.online_stores().flat_map(|store| {
             store
                 .kept(key)
                 .into_iter()
@@ -129,12 +129,7 @@ impl Partitions {
             return Ok(Adoption::NotPlanned);
         };
         let source = (files.origin.topic_id, name.partition);
-        for store in self
-            .logs
-            .stores()
-            .iter()
-            .filter(|store| store.dir().is_online())
-        {
+        for store in self.online_stores() {
             if let Some(found) = store.adopt(source, (name, id), config)? {
                 return Ok(Adoption::Adopted(Box::new(found)));
             }
@@ -145,12 +140,7 @@ impl Partitions {
 
     /// Deletes the oldest kept logs of the directories that are nearly full. Blocks on the disk.
     pub(crate) fn evict_kept(&self) {
-        for store in self
-            .logs
-            .stores()
-            .iter()
-            .filter(|store| store.dir().is_online())
-        {
+        for store in self.online_stores() {
             let (dir, space) = (store.dir().path(), store.dir().space());
             let wanted = space
                 .floor()

@@ -1,6 +1,5 @@
 //! Drives the bucket's grace period (`dohle_tiered_logic::grace`): saves the offsets of a deleted topic's groups, and ends the period of deleted topics.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,34 +120,24 @@ pub(crate) fn offsets_to_save(
     image: &MetadataImage,
     delta: &MetadataDelta,
 ) -> BTreeMap<TopicId, SavedOffsets> {
-    let deleted = delta.topics.iter().filter_map(|(id, change)| match change {
-        TopicDelta::Deleted(topic) if image.has_service_record::<DeletedTopic>(id) => {
-            Some((&*topic.name, *id))
+    let mut saved = BTreeMap::new();
+    for (id, change) in &delta.topics {
+        if let TopicDelta::Deleted(topic) = change
+            && image.has_service_record::<DeletedTopic>(id)
+        {
+            saved.insert(*id, kept_offsets(node, &topic.name, *id));
         }
-        _ => None,
-    });
-    let deleted: BTreeMap<&str, TopicId> = deleted.collect();
-    if deleted.is_empty() {
-        return BTreeMap::new();
-    }
-    let loaded = node.groups.loaded_partitions();
-    let saved = deleted
-        .values()
-        .map(|id| (*id, (GroupOffsets::default(), loaded.clone())));
-    let mut saved: BTreeMap<TopicId, SavedOffsets> = saved.collect();
-    let values = RefCell::new(Vec::new());
-    let found = node.groups.offsets_where(|_, topic, value| {
-        let id = deleted.get(topic);
-        let commit = id.map(|id| (*id, (value.offset, value.metadata.to_string())));
-        values.borrow_mut().extend(commit);
-        id.is_some()
-    });
-    for ((group, partition), (id, commit)) in found.into_iter().zip(values.into_inner()) {
-        let (GroupOffsets(groups), _) = saved.entry(id).or_default();
-        let commits = groups.entry(group.to_string()).or_default();
-        commits.insert(partition.partition, commit);
     }
     saved
+}
+
+pub(crate) fn kept_offsets(node: &Node, name: &str, id: TopicId) -> SavedOffsets {
+    let (mut groups, loaded) = (GroupOffsets::default(), node.groups.loaded_partitions());
+    node.groups.for_each_kept(name, id, |group, index, value| {
+        let commits = groups.0.entry(group.to_owned()).or_default();
+        commits.insert(index, (value.offset, value.metadata.to_string()));
+    });
+    (groups, loaded)
 }
 
 /// Retries for as long as the topics are in their grace period.

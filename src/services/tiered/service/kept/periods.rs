@@ -147,7 +147,7 @@ pub(crate) async fn maintain(node: &Node, in_use: &BTreeSet<TopicId>) -> Result<
     Ok(())
 }
 
-/// Lets the replicas discard all kept files of a live or deleted topic.
+/// Lets the replicas discard all kept files of a live or deleted topic, and ends a deleted topic's period in the bucket.
 pub(crate) async fn purge(node: &Node, id: TopicId) -> Result<(), ApiError> {
     let image = node.metadata();
     if image.topic_by_id(id).is_none() {
@@ -161,7 +161,9 @@ pub(crate) async fn purge(node: &Node, id: TopicId) -> Result<(), ApiError> {
     for key in keys {
         update::<Trims>(node, &key, |_| None).await?;
     }
-    update::<KeptTopic>(node, &id, |_| None).await
+    update::<KeptTopic>(node, &id, |_| None).await?;
+    let time = Some(grace::PURGED);
+    update::<DeletedTopic>(node, &id, |old| Some(DeletedTopic { time, ..old? })).await
 }
 
 /// Makes sure that the metadata has what replicas need in order to keep the files.

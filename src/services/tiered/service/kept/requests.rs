@@ -11,6 +11,7 @@ use futures_util::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use crate::grace;
 use crate::topic_restore::loader::replicated;
 use dohle_base::internal_topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE};
 use dohle_base::kept_log::{KeptKind, KeptLog};
@@ -203,16 +204,11 @@ async fn local_offsets(node: &Node, id: TopicId) -> [Loaded; 2] {
     let image = node
         .metadata_with(|image| KeptTopic::exists(image, id))
         .await;
-    let name = KeptTopic::of(&image, id).map(|kept| kept.definition.name);
-    let (mut groups, mut shares) = (Loaded::default(), Loaded::default());
-    let Some(name) = name else {
-        return [groups, shares];
+    let Some(kept) = KeptTopic::of(&image, id) else {
+        return Default::default();
     };
-    groups.1.extend(node.groups.loaded_partitions());
-    node.groups.for_each_kept(&name, id, |group, index, value| {
-        let commits = groups.0.0.entry(group.to_owned()).or_default();
-        commits.insert(index, (value.offset, value.metadata.to_string()));
-    });
+    let (offsets, loaded) = grace::kept_offsets(node, &kept.definition.name, id);
+    let (groups, mut shares) = ((offsets, BTreeSet::from_iter(loaded)), Loaded::default());
     let (starts, loaded) = node.share_coordinators.start_offsets(id);
     shares.1.extend(loaded);
     for (key, start) in starts {

@@ -360,9 +360,9 @@ impl Restorer {
             .into());
         }
         let deleted = image.service_records::<DeletedTopic>();
-        let deleted: Vec<_> = deleted
+        let deleted = deleted
             .filter(|(_, topic)| topic.definition.name == name)
-            .collect();
+            .map(|(id, _)| id);
         let live = image
             .topic(name)
             .filter(|topic| self.store.is_some() && is_restorable(&image, &node.config(), topic));
@@ -370,7 +370,7 @@ impl Restorer {
         let kept = kept
             .filter(|(_, kept)| kept.definition.name == name)
             .map(|(id, _)| id);
-        let ids = BTreeSet::from_iter(kept.chain(deleted.iter().map(|(id, _)| *id)));
+        let ids = BTreeSet::from_iter(kept.chain(deleted));
         let is_trimmed = image
             .topic_id(name)
             .is_some_and(|id| trimmed_topics(&image).contains(&id));
@@ -386,18 +386,6 @@ impl Restorer {
         for id in ids.into_iter().chain(image.topic_id(name)) {
             let purged = periods::purge(node, id).await;
             purged.map_err(|error| format!("{error}; retry"))?;
-        }
-        for (id, topic) in deleted {
-            let purged = DeletedTopic {
-                time: Some(grace::PURGED),
-                ..topic
-            };
-            // The first attempt conflicts with a broker that is just noting the time of the deletion.
-            if replace(node, &image, &id, Some(&purged)).await.is_err() {
-                replace(node, &node.metadata(), &id, Some(&purged))
-                    .await
-                    .map_err(|error| format!("{error}; retry"))?;
-            }
         }
         if let Some(topic) = live {
             let leaders = topic
