@@ -3,6 +3,7 @@
 
 mod accidents;
 mod kept_files;
+mod streams_groups;
 mod under_load;
 
 use std::path::Path;
@@ -53,7 +54,8 @@ pub fn listed() -> Vec<Test> {
     let test = |(name, scenario)| Test::new(format!("topic_restore::{name}"), scenario).ours_only();
     let more = accidents::SCENARIOS
         .into_iter()
-        .chain(kept_files::SCENARIOS);
+        .chain(kept_files::SCENARIOS)
+        .chain(streams_groups::SCENARIOS);
     let mut tests: Vec<_> = scenarios.into_iter().chain(more).map(test).collect();
     let early: OnBroker = accidents::early_deletions;
     tests.push(test(("a_deletion_before_the_bucket_is_claimed", early)).needs(S3_NEEDS));
