@@ -2,17 +2,22 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use dohle_testkit::{requests, wait};
+use dohle_testkit::process::{self, Process};
+use dohle_testkit::{binary, requests, wait};
 use rdkafka::producer::{BaseProducer, Producer as _};
+use rustix::process::Signal;
 
 use super::Test;
+use super::damage::stop;
 use super::load::{self, Acknowledged, PARTITIONS, TOPIC};
 use super::replication::{create, create_with, partitions, wait_until_in_sync};
 use crate::ensemble::{Cluster, Nodes as _};
+use crate::spoken;
 
 /// The binary of an older release.
 pub(super) const OLDER: &str = "DOHLE_OLDER_BIN";
@@ -35,6 +40,8 @@ pub fn listed() -> Vec<Test> {
     }
     let mut quorum = Test::new("rolling::quorum_acks_wait_for_the_last_node", quorum).ours_only();
     quorum.forbidden.clone_from(&upgrade.forbidden);
+    let mut deletion = Test::new("rolling::rollback_erases_a_kept_topic", kept_topic).ours_only();
+    deletion.forbidden.clone_from(&upgrade.forbidden);
     vec![
         Test::new("rolling::restart_of_every_node", restart).ours_only(),
         upgrade,
@@ -42,6 +49,7 @@ pub fn listed() -> Vec<Test> {
         transport,
         tables,
         quorum,
+        deletion,
     ]
 }
 
@@ -125,6 +133,55 @@ fn waits_for_the_last_node(option: &str, value: &str, words: &[&str]) -> Result<
     })?;
     upgrade(3)?;
     wait::soon("the option is accepted", || Ok(enable()?.0 == 0))
+}
+
+/// An older release has no grace period on disk, so it must neither serve a topic that was deleted within one, nor leave its files.
+fn kept_topic(_shared: &str) -> Result<()> {
+    let older = std::env::var_os(OLDER).context(OLDER)?;
+    for signal in [Signal::TERM, Signal::KILL] {
+        let cluster = Cluster::start(1, &["offsets.topic.num.partitions=1"])?;
+        let address = cluster.address(1);
+        let run = |line: &str| {
+            let mut command = Command::new(binary::dohle()?);
+            process::run(
+                command
+                    .args(line.split(' '))
+                    .args(["--bootstrap-server", &address]),
+            )
+        };
+        // The older release would reject the option in its file.
+        run("configs set broker log.deletion.grace.ms=1h")?;
+        spoken::create(&address, "orders", &[1], &[])?;
+        spoken::write(&address, "orders", -1, &spoken::values("old", 3))?;
+        spoken::coordinator(&address, 0, "readers")?;
+        spoken::commit(&address, "readers", "orders", 2)?;
+        spoken::delete(&address, "orders")?;
+        run("topics restore orders --dry-run")?;
+        stop(&cluster, 1, signal)?;
+
+        let mut command = Command::new(&older);
+        command.current_dir(cluster.node_dir(1)).arg("dohle.toml");
+        let mut node = Process::start(&mut command, &cluster.node_dir(1).join("older.log"))?;
+        wait::until("the older release is ready", wait::SOON, || {
+            Ok(cluster.http_get(1, "/health/ready").ok())
+        })?;
+        wait::soon("the kept files are deleted", || {
+            let mut entries = fs::read_dir(cluster.data_dir(1))?.flatten();
+            Ok(!entries.any(|entry| entry.file_name().to_string_lossy().starts_with("orders-")))
+        })?;
+        let topics = requests::topics(&address, wait::SOON)?;
+        ensure!(topics.iter().all(|name| name != "orders"), "{topics:?}");
+        spoken::create(&address, "orders", &[1], &[])?;
+        ensure!(
+            spoken::end(&address, "orders")? == 0,
+            "the records are back"
+        );
+        let request = spoken::offset_fetch("readers", "orders");
+        let response = spoken::settled(&address, "OffsetFetch", 7, &request)?;
+        ensure!(spoken::committed_in(&response) == -1, "{response}");
+        node.stop(Signal::TERM, wait::SOON)?;
+    }
+    Ok(())
 }
 
 /// Restarts each node after the previous one has recovered. Returns the time of each restart.
