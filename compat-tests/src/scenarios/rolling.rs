@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use dohle_testkit::process::{self, Process};
-use dohle_testkit::{binary, requests, wait};
+use dohle_testkit::{requests, wait};
 use rdkafka::producer::{BaseProducer, Producer as _};
 use rustix::process::Signal;
 
@@ -17,7 +17,7 @@ use super::damage::stop;
 use super::load::{self, Acknowledged, PARTITIONS, TOPIC};
 use super::replication::{create, create_with, partitions, wait_until_in_sync};
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::spoken;
+use crate::{binary, spoken};
 
 /// The binary of an older release.
 pub(super) const OLDER: &str = "DOHLE_OLDER_BIN";

@@ -160,7 +160,7 @@ impl PurgedTopic {
     }
 
     /// The oldest record, if no further one fits.
-    pub fn to_evict(image: &MetadataImage) -> Option<TopicId> {
+    pub fn oldest_if_full(image: &MetadataImage) -> Option<TopicId> {
         let is_full = image.service_keys::<Self>().count() >= MAX_DELETED_TOPICS;
         let all = is_full.then(|| image.service_records::<Self>())?;
         all.min_by_key(|(_, purged)| purged.0).map(|(id, _)| id)
@@ -322,7 +322,7 @@ mod tests {
         assert!(!PurgedTopic::erases(&image, purged));
         run(&mut image, Command::DeleteTopics(vec![purged, other]));
         assert!(PurgedTopic::erases(&image, purged) && !PurgedTopic::erases(&image, other));
-        assert_eq!(PurgedTopic::to_evict(&image), None);
+        assert_eq!(PurgedTopic::oldest_if_full(&image), None);
     }
 
     #[test]

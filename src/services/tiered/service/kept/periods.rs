@@ -151,7 +151,7 @@ pub(crate) async fn maintain(node: &Node, in_use: &BTreeSet<TopicId>) -> Result<
 pub(crate) async fn purge(node: &Node, id: TopicId) -> Result<(), ApiError> {
     let image = node.metadata();
     if image.topic_by_id(id).is_none() {
-        if let Some(oldest) = PurgedTopic::to_evict(&image) {
+        if let Some(oldest) = PurgedTopic::oldest_if_full(&image) {
             update::<PurgedTopic>(node, &oldest, |_| None).await?;
         }
         let purged = PurgedTopic(node.now());
