@@ -1,4 +1,4 @@
-//! Plans the reset of a group's offsets. The command line and the console preview and apply the same plan.
+//! Plans the reset of a group's offsets. The command line, Kafka's tools and the console share this planner.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -61,6 +61,11 @@ pub struct Row {
 }
 
 impl Row {
+    /// The offset `count` records after `from`, clamped to the log. An out-of-range offset would make a consumer start over or skip all records.
+    pub fn shifted(&self, from: i64, count: i64) -> i64 {
+        from.saturating_add(count).clamp(self.start, self.end)
+    }
+
     /// Upper bounds of the records that are replayed and skipped. Records that are already deleted do not count.
     pub fn counts(&self) -> Option<(i64, i64)> {
         let (old, end) = (self.old?, self.end.max(self.start));
@@ -104,47 +109,68 @@ async fn plan_once(
     partitions: &BTreeMap<TopicPartition, Option<Progress>>,
     target: Target,
 ) -> Result<Vec<Row>, ClientError> {
-    let mut by_topic: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-    for partition in partitions.keys() {
-        by_topic
-            .entry(&partition.topic)
-            .or_default()
-            .push(partition.partition.0);
-    }
+    let moment = match target {
+        Target::At(moment) => moment,
+        Target::Shift(_) => Moment::Start,
+    };
     let mut rows = Vec::new();
-    for (topic, indexes) in by_topic {
-        let range = |from| Range {
-            from,
-            to: Some(Moment::End),
-            partitions: indexes.clone(),
-            committed: false,
-        };
-        let resolved = match target {
-            Target::At(moment) => client.exact_positions(&[topic], &range(moment)).await?,
-            Target::Shift(_) => BTreeMap::new(),
-        };
-        for (partition, log) in client.positions(&[topic], &range(Moment::Start)).await? {
-            let (start, end) = (log.next, log.until.max(log.next));
-            let old = partitions.get(&partition).copied().flatten();
-            let new = match target {
-                Target::At(_) => resolved.get(&partition).map(|position| position.next),
-                Target::Shift(count) => old.map(|old| old.position.saturating_add(count)),
-            };
-            let new = new.ok_or_else(|| {
-                ClientError::Other(format!(
-                    "cannot shift {partition}: the group has no offset in that partition"
-                ))
-            })?;
-            rows.push(Row {
-                partition,
-                old,
-                new: new.clamp(start, end),
-                start,
-                end,
-            });
+    for (topic, indexes) in indexes_by_topic(partitions) {
+        for mut row in plan_topic(client, &topic, &indexes, moment).await? {
+            row.old = partitions.get(&row.partition).copied().flatten();
+            if let Target::Shift(count) = target {
+                let Some(old) = row.old else {
+                    return Err(ClientError::Other(format!(
+                        "cannot shift {}: the group has no offset in that partition",
+                        row.partition
+                    )));
+                };
+                row.new = row.shifted(old.position, count);
+            }
+            rows.push(row);
         }
     }
     Ok(rows)
+}
+
+pub fn indexes_by_topic<V>(partitions: &BTreeMap<TopicPartition, V>) -> BTreeMap<String, Vec<i32>> {
+    let mut topics: BTreeMap<String, Vec<i32>> = BTreeMap::new();
+    for key in partitions.keys() {
+        let indexes = topics.entry(key.topic.to_string()).or_default();
+        indexes.push(key.partition.0);
+    }
+    topics
+}
+
+/// Plans a reset to `moment` in these partitions, or in all if `indexes` is empty. The rows have no old offsets.
+pub async fn plan_topic(
+    client: &Client,
+    topic: &str,
+    indexes: &[i32],
+    moment: Moment,
+) -> Result<Vec<Row>, ClientError> {
+    let range = |from| Range {
+        from,
+        to: Some(Moment::End),
+        partitions: indexes.to_vec(),
+        committed: false,
+    };
+    let logs = client.positions(&[topic], &range(Moment::Start)).await?;
+    let resolved = match moment {
+        Moment::Start => BTreeMap::new(),
+        _ => client.exact_positions(&[topic], &range(moment)).await?,
+    };
+    let rows = logs.into_iter().map(|(partition, log)| {
+        let position = resolved.get(&partition).copied().unwrap_or(log);
+        let (start, end) = (log.next, position.until.max(log.next));
+        Row {
+            partition,
+            old: None,
+            new: position.next.clamp(start, end),
+            start,
+            end,
+        }
+    });
+    Ok(rows.collect())
 }
 
 /// Returns one row for each of `partitions`, with a new offset that is within the log.

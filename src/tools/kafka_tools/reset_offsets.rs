@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
+use dohle_client::Client;
 use dohle_client::log_position::{self, Moment};
-use dohle_client::{Client, Range};
+use dohle_client::offset_reset::{Offsets, Target, indexes_by_topic, plan_topic};
 use dohle_command::terminal::{print_text, println_line};
 use jiff::{SignedDuration, Span, Timestamp};
 
@@ -68,36 +69,31 @@ const SCENARIOS: [&str; 8] = [
     "from-file",
 ];
 
-/// The position to reset a group to.
-pub enum Target {
-    At(Moment),
-    Current,
-    ShiftBy(i64),
-}
-
-pub fn target(args: &ToolArgs) -> Result<Target, ToolExit> {
+/// The position to reset a group to. `None` keeps the current offsets.
+pub fn target(args: &ToolArgs) -> Result<Option<Target>, ToolExit> {
     let wrong = |option: &str| ToolExit::usage(format!("Invalid value for option {option}"));
+    let at = |moment| Some(Target::At(moment));
     if let Some(shift) = args.number("shift-by")? {
-        return Ok(Target::ShiftBy(shift));
+        return Ok(Some(Target::Shift(shift)));
     }
     if let Some(offset) = args.number::<i64>("to-offset")? {
-        return Ok(Target::At(Moment::Offset(offset)));
+        return Ok(at(Moment::Offset(offset)));
     }
     if let Some(text) = args.text("to-datetime") {
         let time = text
             .parse()
             .or_else(|_| format!("{text}Z").parse::<Timestamp>());
         let time = time.map_err(|_| wrong("to-datetime"))?;
-        return Ok(Target::At(Moment::Time(time.as_millisecond())));
+        return Ok(at(Moment::Time(time.as_millisecond())));
     }
     if let Some(text) = args.text("by-duration") {
         let ms = duration_ms(text).ok_or_else(|| wrong("by-duration"))?;
-        return Ok(Target::At(Moment::Time(log_position::before_now(ms))));
+        return Ok(at(Moment::Time(log_position::before_now(ms))));
     }
     match ["to-earliest", "to-latest", "to-current"].map(|name| args.has(name)) {
-        [true, ..] => Ok(Target::At(Moment::Start)),
-        [_, true, _] => Ok(Target::At(Moment::End)),
-        [.., true] => Ok(Target::Current),
+        [true, ..] => Ok(at(Moment::Start)),
+        [_, true, _] => Ok(at(Moment::End)),
+        [.., true] => Ok(None),
         _ => Err(ToolExit::usage(
             "Option [reset-offsets] requires one of the following scenarios: to-offset, shift-by, to-datetime, by-duration, to-earliest, to-latest, to-current",
         )),
@@ -143,7 +139,7 @@ pub async fn apply<'a>(
         None => None,
     };
     let target = match is_planned {
-        true => Target::Current,
+        true => None,
         false => target(args)?,
     };
     let topics = match args.has("all-topics") {
@@ -167,12 +163,16 @@ pub async fn apply<'a>(
         }
         let committed = group.map(|group| group.committed).unwrap_or_default();
         let offsets = match plan.as_ref().map(|plan| plan.get(name)) {
-            Some(Some(plan)) => within_logs(client, plan).await,
+            // A shift by 0 clamps the file's offsets to the logs.
+            Some(Some(plan)) => {
+                let topics = indexes_by_topic(plan);
+                wanted(client, plan, &topics, Some(Target::Shift(0))).await
+            }
             Some(None) => {
                 println_line(&format!("\nError: No reset plan for group {name} found"));
                 Ok(BTreeMap::new())
             }
-            None => wanted(client, &committed, &topics, &target).await,
+            None => wanted(client, &committed, &topics, target).await,
         };
         let offsets = offsets.map_err(ToolExit::without_class)?;
         if args.has("execute") && !offsets.is_empty() {
@@ -181,31 +181,6 @@ pub async fn apply<'a>(
         all.insert(name.as_str(), offsets);
     }
     Ok(all)
-}
-
-/// Clamps each offset to the range of its partition's log. An out-of-range offset would make a consumer start over or skip all records.
-async fn within_logs(
-    client: &Client,
-    plan: &BTreeMap<TopicPartition, i64>,
-) -> Result<BTreeMap<TopicPartition, i64>, ToolExit> {
-    let mut offsets = BTreeMap::new();
-    let topics: BTreeSet<&str> = plan.keys().map(|key| &*key.topic).collect();
-    for topic in topics {
-        let planned = plan.keys().filter(|key| &*key.topic == topic);
-        let range = Range {
-            from: Moment::Start,
-            to: Some(Moment::End),
-            partitions: planned.map(|key| key.partition.0).collect(),
-            committed: false,
-        };
-        for (partition, log) in client.positions(&[topic], &range).await? {
-            let offset = plan
-                .get(&partition)
-                .map(|offset| (*offset).clamp(log.next, log.until));
-            offsets.extend(offset.map(|offset| (partition, offset)));
-        }
-    }
-    Ok(offsets)
 }
 
 /// Splits a CSV line into cells.
@@ -233,13 +208,10 @@ fn cell(text: &str) -> String {
 }
 
 /// Reads a file written by `--export`. The group column is optional if there is only one group.
-fn read_plan(
-    file: &str,
-    groups: &[String],
-) -> Result<BTreeMap<String, BTreeMap<TopicPartition, i64>>, ToolExit> {
+fn read_plan(file: &str, groups: &[String]) -> Result<BTreeMap<String, Offsets>, ToolExit> {
     let text = dohle_base::config::read_text(file);
     let text = text.map_err(|_| ToolExit::failed(format!("Unable to read file {file}")))?;
-    let mut plan: BTreeMap<String, BTreeMap<TopicPartition, i64>> = BTreeMap::new();
+    let mut plan: BTreeMap<String, Offsets> = BTreeMap::new();
     for line in text
         .split(['\n', '\r'])
         .map(|line| line.trim_start_matches('\u{feff}').trim())
@@ -270,68 +242,50 @@ fn read_plan(
     Ok(plan)
 }
 
-/// The offsets of a group after the reset.
+/// The offsets of a group after the reset. Without `topics`, only the partitions with a committed offset are reset.
 pub async fn wanted(
     client: &Client,
-    committed: &BTreeMap<TopicPartition, i64>,
+    committed: &Offsets,
     topics: &BTreeMap<String, Vec<i32>>,
-    target: &Target,
-) -> Result<BTreeMap<TopicPartition, i64>, ToolExit> {
-    let mut wanted = BTreeMap::new();
-    let read: BTreeSet<String> = committed.keys().map(|key| key.topic.to_string()).collect();
-    let of_all: BTreeMap<String, Vec<i32>> = read
-        .into_iter()
-        .map(|topic| (topic, Vec::new()))
-        .collect_map();
-    let is_all = topics.is_empty();
-    let topics = if is_all { &of_all } else { topics };
-    for (topic, partitions) in topics {
-        let range = Range {
-            from: match target {
-                Target::At(moment) => *moment,
-                Target::Current | Target::ShiftBy(_) => Moment::End,
-            },
-            to: Some(Moment::End),
-            partitions: partitions.clone(),
-            committed: false,
-        };
-        let found = client.positions(&[topic.as_str()], &range).await?;
-        let starts = Range {
-            from: Moment::Start,
-            ..range
-        };
-        let starts = client.positions(&[topic.as_str()], &starts).await?;
-        for (partition, position) in found {
-            let before = committed.get(&partition).copied();
-            if is_all && before.is_none() {
-                continue;
-            }
-            let start = starts.get(&partition).map_or(0, |start| start.next);
-            let offset = match (target, before) {
-                (Target::At(_), _) | (Target::Current, None) => position.next,
-                (Target::Current, Some(before)) => before,
-                (Target::ShiftBy(by), Some(before)) => before
-                    .saturating_add(*by)
-                    .clamp(start, position.until.max(start)),
-                (Target::ShiftBy(_), None) => {
+    target: Option<Target>,
+) -> Result<Offsets, ToolExit> {
+    let moment = match target {
+        Some(Target::At(moment)) => moment,
+        _ => Moment::End,
+    };
+    let (is_all, mut topics) = (topics.is_empty(), topics.clone());
+    if is_all {
+        topics = indexes_by_topic(committed);
+        topics.values_mut().for_each(Vec::clear);
+    }
+    let mut wanted = Offsets::new();
+    for (topic, indexes) in &topics {
+        for row in plan_topic(client, topic, indexes, moment).await? {
+            let offset = match (target, committed.get(&row.partition).copied()) {
+                (_, None) if is_all => continue,
+                (Some(Target::At(_)), _) => row.new,
+                (None, before) => before.unwrap_or(row.new),
+                (Some(Target::Shift(count)), Some(before)) => row.shifted(before, count),
+                (Some(Target::Shift(_)), None) => {
                     return Err(ToolExit::usage(format!(
-                        "Cannot shift offset for partition {partition} since there is no current committed offset"
+                        "Cannot shift offset for partition {} since there is no current committed offset",
+                        row.partition
                     )));
                 }
             };
-            if matches!(target, Target::At(Moment::Time(_))) && offset == position.until {
+            if matches!(moment, Moment::Time(_)) && offset == row.end {
                 println_line(&format!(
                     "\nWarn: Partition {} from topic {topic} is empty. Falling back to latest known offset.",
-                    partition.partition
+                    row.partition.partition
                 ));
             }
-            wanted.insert(partition, offset);
+            wanted.insert(row.partition, offset);
         }
     }
     Ok(wanted)
 }
 
-pub type Plan<'a> = BTreeMap<&'a str, BTreeMap<TopicPartition, i64>>;
+pub type Plan<'a> = BTreeMap<&'a str, Offsets>;
 
 pub fn planned(plan: &Plan<'_>) -> String {
     let name = width(15, plan.keys().copied());

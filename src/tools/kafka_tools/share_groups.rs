@@ -238,7 +238,7 @@ async fn reset(client: &Client, id: &str, args: &ToolArgs) -> Result<(), ToolExi
     if !group.members.is_empty() {
         return Err(ToolExit::usage(format!("Share group '{id}' is not empty.")));
     }
-    let offsets = reset_offsets::wanted(client, &group.committed, &topics, &target).await?;
+    let offsets = reset_offsets::wanted(client, &group.committed, &topics, target).await?;
     if args.has("execute") && !offsets.is_empty() {
         client.set_share_offsets(id, &offsets).await?;
     }
