@@ -17,7 +17,6 @@ mod damage;
 pub mod defaults;
 mod early_groups;
 mod epochs;
-mod failure_findings;
 mod findings;
 mod groups;
 mod http;
@@ -155,7 +154,7 @@ impl Service for ClusterLinks {
         hooks.on_query(replicas::WantedReplicas);
         hooks.on_query(restored_source::LineageQueries);
         hooks.on_query(findings::StoppedMirrors);
-        hooks.on_query(failure_findings::LinkFailures);
+        hooks.on_query(findings::LinkFailures);
     }
 
     fn routes(&self, _: &HttpState) -> Routes {
