@@ -77,12 +77,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
         );
     }
     let reader = LineReader::of(args)?;
-    let properties = properties(args)?;
-    let options = ProducerOptions {
-        acks: acks(args, &properties)?,
-        compression: compression(args, &properties)?,
-        creates_topic: true,
-    };
+    let options = producer_options(args)?;
     let client = client(args)?;
     run_async(async {
         let mut producer = Producer::new(&client, topic, options)
@@ -94,7 +89,16 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     })
 }
 
-pub fn acks(args: &ToolArgs, properties: &Properties) -> Result<Acks, ToolExit> {
+pub fn producer_options(args: &ToolArgs) -> Result<ProducerOptions, ToolExit> {
+    let properties = properties(args)?;
+    Ok(ProducerOptions {
+        acks: acks(args, &properties)?,
+        compression: compression(args, &properties)?,
+        creates_topic: true,
+    })
+}
+
+fn acks(args: &ToolArgs, properties: &Properties) -> Result<Acks, ToolExit> {
     let of_properties = properties.get("acks").map(String::as_str);
     match args.text("request-required-acks").or(of_properties) {
         None | Some("-1" | "all") => Ok(Acks::All),
@@ -106,7 +110,7 @@ pub fn acks(args: &ToolArgs, properties: &Properties) -> Result<Acks, ToolExit> 
     }
 }
 
-pub fn compression(args: &ToolArgs, properties: &Properties) -> Result<Compression, ToolExit> {
+fn compression(args: &ToolArgs, properties: &Properties) -> Result<Compression, ToolExit> {
     let of_properties = properties.get("compression.type").map(String::as_str);
     let Some(wanted) = args.text("compression-codec").or(of_properties) else {
         return Ok(Compression::None);

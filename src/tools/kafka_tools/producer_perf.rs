@@ -7,7 +7,7 @@ use dohle_client::{Client, NewRecord, Producer, ProducerOptions};
 use dohle_command::terminal::println_line;
 use rand::Rng as _;
 
-use super::console_producer::{acks, compression};
+use super::console_producer::producer_options;
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, client, properties, run_async};
 
@@ -289,12 +289,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
             ));
         }
     }
-    let properties = properties(args)?;
-    let options = ProducerOptions {
-        acks: acks(args, &properties)?,
-        compression: compression(args, &properties)?,
-        creates_topic: true,
-    };
+    let options = producer_options(args)?;
     let client = client(args)?;
     run_async(write(&client, &test, options))
 }
