@@ -1,8 +1,9 @@
-//! The parts that dohle's commands, the services' commands and Kafka's tools share: the terminal, connections and admin requests.
+//! The parts that dohle's commands, the services' commands and Kafka's tools share: the terminal, connections, admin requests and the consumer.
 
 pub mod admin;
 pub mod admin_http;
 pub mod connect;
+pub mod consumer;
 pub mod record_lines;
 pub mod terminal;
 

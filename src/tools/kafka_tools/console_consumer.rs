@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use dohle_base::config;
 use dohle_client::log_position::Moment;
-use dohle_client::{Client, each_record};
+use dohle_client::{Client, Range, each_record};
+use dohle_command::consumer::{Consumer, Dialect, Subscription};
 use dohle_command::terminal::{DataOutput, Notation, println_line};
 use dohle_protocol::record::Record;
 use dohle_protocol::record_batch::{BatchHeader, TimestampType};
@@ -17,7 +18,6 @@ use regex::Regex;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::flags::{Arity, ToolArgs};
-use super::reading::{ReadOptions, ReadSession};
 use super::reset_offsets::duration_ms;
 use super::{Properties, ToolExit, client, print_plain_error, properties, run_async};
 
@@ -162,28 +162,50 @@ fn reads_committed(args: &ToolArgs, properties: &Properties) -> Result<bool, Too
     }
 }
 
-fn commits(properties: &Properties) -> bool {
+/// An invalid `--include` is reported before an error in `from`.
+fn subscription(
+    args: &ToolArgs,
+    properties: &Properties,
+    group: Option<String>,
+    partition: Option<i32>,
+    from: Result<Moment, ToolExit>,
+) -> Result<Subscription, ToolExit> {
     let commits = properties.get("enable.auto.commit");
-    commits.is_none_or(|commits| !commits.trim().eq_ignore_ascii_case("false"))
+    Ok(Subscription {
+        topics: Vec::from_iter(args.text("topic").map(str::to_owned)),
+        dialect: Dialect::Kafka {
+            include: include(args)?,
+            commits: commits.is_none_or(|commits| !commits.trim().eq_ignore_ascii_case("false")),
+        },
+        range: Range {
+            from: from?,
+            to: None,
+            partitions: Vec::from_iter(partition),
+            committed: reads_committed(args, properties)?,
+        },
+        group,
+    })
+}
+
+pub struct ReadOptions {
+    pub subscription: Subscription,
+    pub most: u64,
+    /// Reading stops after this long without records.
+    pub silence: Duration,
 }
 
 impl ReadOptions {
     /// The settings for `kafka-consumer-perf-test`, which reads from the beginning.
     pub fn of_test(args: &ToolArgs, most: u64, silence: Duration) -> Result<Self, ToolExit> {
-        let properties = properties(args)?;
+        let group = args.text("group").map(str::to_owned);
+        let from = match args.has("from-latest") {
+            true => Moment::End,
+            false => Moment::Start,
+        };
         Ok(Self {
-            topic: args.text("topic").map(str::to_owned),
-            include: include(args)?,
-            partition: None,
-            from: match args.has("from-latest") {
-                true => Moment::End,
-                false => Moment::Start,
-            },
-            group: args.text("group").map(str::to_owned),
-            commits: commits(&properties),
+            subscription: subscription(args, &properties(args)?, group, None, Ok(from))?,
             most,
             silence,
-            committed: reads_committed(args, &properties)?,
         })
     }
 
@@ -194,16 +216,15 @@ impl ReadOptions {
         args.needs(&["bootstrap-server"])?;
         let max = args.number::<i64>("max-messages")?;
         let silence = args.number::<i64>("timeout-ms")?;
+        let reset = properties.get("auto.offset.reset").map(String::as_str);
         Ok(Self {
-            topic: args.text("topic").map(str::to_owned),
-            include: include(args)?,
-            partition,
-            from: beginning(
+            subscription: subscription(
                 args,
-                properties.get("auto.offset.reset").map(String::as_str),
+                &properties,
+                group,
+                partition,
+                beginning(args, reset),
             )?,
-            group,
-            commits: commits(&properties),
             // A negative value means unlimited.
             most: max
                 .and_then(|max| u64::try_from(max).ok())
@@ -212,7 +233,6 @@ impl ReadOptions {
                 Some(ms) => Duration::from_millis(ms),
                 None => Duration::MAX,
             },
-            committed: reads_committed(args, &properties)?,
         })
     }
 }
@@ -224,23 +244,23 @@ async fn read(
     format: &Format,
     count: &mut u64,
 ) -> Result<(), ToolExit> {
-    let mut reading = ReadSession::begin(client, options).await?;
+    let mut consumer = Consumer::new(client, &options.subscription).await?;
     let caught = |kind| signal(kind).map_err(|error| ToolExit::failed(error.to_string()));
     let (mut interrupt, mut terminate) = (
         caught(SignalKind::interrupt())?,
         caught(SignalKind::terminate())?,
     );
     let shown = tokio::select! {
-        shown = show(&mut reading, options, format, count) => shown,
+        shown = show(&mut consumer, options, format, count) => shown,
         _ = interrupt.recv() => Err(ToolExit::quietly(130)),
         _ = terminate.recv() => Err(ToolExit::quietly(143)),
     };
-    let ended = reading.end().await;
-    shown.and(ended)
+    let closed = consumer.close().await;
+    shown.and(closed.map_err(ToolExit::from))
 }
 
 async fn show(
-    reading: &mut ReadSession<'_>,
+    consumer: &mut Consumer<'_>,
     options: &ReadOptions,
     format: &Format,
     count: &mut u64,
@@ -249,7 +269,7 @@ async fn show(
     let mut last_received = Instant::now();
     while *count < options.most {
         let left = options.silence.saturating_sub(last_received.elapsed());
-        let Ok(read) = tokio::time::timeout(left, reading.next()).await else {
+        let Ok(read) = tokio::time::timeout(left, consumer.fetch()).await else {
             break;
         };
         for fetched in read? {
@@ -268,7 +288,7 @@ async fn show(
                 return Ok(());
             }
             last_received = Instant::now();
-            reading.seen(fetched.partition, seen);
+            consumer.advance(&fetched.partition, seen);
             if *count >= options.most {
                 break;
             }

@@ -4,13 +4,14 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use dohle_client::{Client, each_record};
+use dohle_command::consumer::Consumer;
 use dohle_command::terminal::println_line;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 
+use super::console_consumer::ReadOptions;
 use super::flags::{Arity, ToolArgs};
-use super::reading::{ReadOptions, ReadSession};
 use super::{ToolExit, client, run_async};
 
 pub const FLAGS: &[(&str, Arity)] = &[
@@ -175,12 +176,12 @@ async fn read(client: &Client, test: &Test) -> Result<(), ToolExit> {
         bytes: 0,
         records: 0,
     };
-    let mut reading = ReadSession::begin(client, &test.wanted).await?;
+    let mut consumer = Consumer::new(client, &test.wanted.subscription).await?;
     let joined = begin.at.elapsed();
     let (mut now, mut reported, mut last_received) = (begin, begin, Instant::now());
     while now.records < test.wanted.most {
         let left = test.wanted.silence.saturating_sub(last_received.elapsed());
-        let Ok(read) = tokio::time::timeout(left, reading.next()).await else {
+        let Ok(read) = tokio::time::timeout(left, consumer.fetch()).await else {
             println_line(&format!(
                 "WARNING: Exiting before consuming the expected number of records: timeout ({} ms) exceeded. You can use the --timeout option to increase the timeout.",
                 test.wanted.silence.as_millis()
@@ -196,7 +197,7 @@ async fn read(client: &Client, test: &Test) -> Result<(), ToolExit> {
             });
             let seen = seen.map_err(|error| ToolExit::failed(error.to_string()))?;
             last_received = Instant::now();
-            reading.seen(fetched.partition, seen);
+            consumer.advance(&fetched.partition, seen);
         }
         now.at = Instant::now();
         if now.at.duration_since(reported.at) >= test.every {
@@ -220,7 +221,7 @@ async fn read(client: &Client, test: &Test) -> Result<(), ToolExit> {
             took.saturating_sub(joined.as_millis())
         ));
     }
-    reading.end().await
+    Ok(consumer.close().await?)
 }
 
 fn detail(test: &Test, from: Progress, to: Progress) -> String {

@@ -25,7 +25,6 @@ mod log_dirs;
 mod metadata_quorum;
 mod producer_perf;
 mod quotas;
-mod reading;
 mod reassign;
 mod reassign_plan;
 mod reset_offsets;

@@ -4,7 +4,6 @@
 
 mod args;
 mod layout;
-mod subscription;
 mod template;
 
 use std::io::{self, Write as _};
@@ -14,6 +13,7 @@ use std::time::Duration;
 
 use dohle_client::{Client, Fetched, Outcome, each_marked_record};
 use dohle_command::connect::{Cluster, Failure};
+use dohle_command::consumer::{Consumer, Dialect, Subscription};
 use dohle_command::terminal::progress::{Progress, records};
 use dohle_command::terminal::{
     DataOutput, Notation, note_lost_output, print_error, wait_until_read,
@@ -25,7 +25,6 @@ use tokio::time::{sleep, timeout};
 use crate::launch::signals::{StopSignals, hangup};
 use args::{Plan, Style};
 use layout::{Entry, Layout};
-use subscription::Subscription;
 
 pub use args::Consume;
 
@@ -37,11 +36,18 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub fn run(consume: Consume, cluster: &Cluster) -> Result<(), String> {
     let plan = consume.plan()?;
+    let subscription = Subscription {
+        topics: plan.topics.clone(),
+        range: plan.range.clone(),
+        group: plan.group.clone(),
+        dialect: Dialect::Dohle {
+            has_start: plan.has_start,
+        },
+    };
     cluster.run(async |client| {
-        let subscription = Subscription::new(client, &plan).await?;
         let is_member = plan.group.is_some();
         let mut session = Session {
-            subscription,
+            consumer: Consumer::new(client, &subscription).await?,
             // Without a group there is nothing to commit, so a signal may end the process at once.
             signals: is_member.then(Signals::listen).transpose()?,
             notation: match plan.style {
@@ -60,7 +66,7 @@ pub fn run(consume: Consume, cluster: &Cluster) -> Result<(), String> {
             ));
         }
         let closed = tokio::select! {
-            closed = session.subscription.close() => closed,
+            closed = session.consumer.close() => closed.map_err(Failure::from),
             () = interrupted(&mut session.signals) => {
                 Err("interrupted during the last commit; some records may be read again".into())
             }
@@ -106,7 +112,7 @@ struct Chunk {
 }
 
 struct Session<'a> {
-    subscription: Subscription<'a>,
+    consumer: Consumer<'a>,
     signals: Option<Signals>,
     notation: Notation,
     /// If true, a chunk counts as printed only after the process at the other end of the pipe has read it.
@@ -117,11 +123,11 @@ struct Session<'a> {
 impl Session<'_> {
     async fn print(&mut self, client: &Client, renderer: &mut Renderer<'_>) -> Result<(), Failure> {
         let (mut progress, mut scanned) = (Progress::start(), 0_i64);
-        while !self.subscription.is_done() && renderer.remaining > 0 {
+        while !self.consumer.is_done() && renderer.remaining > 0 {
             let response = tokio::select! {
                 biased;
                 () = interrupted(&mut self.signals) => return Ok(()),
-                response = self.subscription.fetch() => response?,
+                response = self.consumer.fetch() => response?,
             };
             for fetched in response {
                 let mut next = fetched.from;
@@ -133,11 +139,11 @@ impl Session<'_> {
                         }
                     }
                     next = chunk.next;
-                    self.subscription.advance(&fetched.partition, next);
+                    self.consumer.advance(&fetched.partition, next);
                     if self.is_stopping {
                         return Ok(());
                     }
-                    self.subscription.maintain().await?;
+                    self.consumer.maintain().await?;
                 }
                 if renderer.remaining == 0 {
                     break;
@@ -145,7 +151,7 @@ impl Session<'_> {
                 scanned += next - fetched.from;
                 if renderer.plan.range.to.is_some() {
                     progress.update_if_due(|elapsed| {
-                        let total = scanned.saturating_add(self.subscription.remaining());
+                        let total = scanned.saturating_add(self.consumer.remaining());
                         let percent = scanned.saturating_mul(100) / total.max(1);
                         format!("{percent} %: {}", records(scanned.unsigned_abs(), elapsed))
                     });
@@ -170,7 +176,7 @@ impl Session<'_> {
         let written = loop {
             tokio::select! {
                 written = &mut task => break written,
-                () = sleep(WRITE_TIMEOUT) => self.subscription.maintain().await?,
+                () = sleep(WRITE_TIMEOUT) => self.consumer.maintain().await?,
                 () = interrupted(&mut self.signals) => {
                     self.is_stopping = true;
                     match timeout(WRITE_TIMEOUT, &mut task).await {

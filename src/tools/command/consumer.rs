@@ -1,4 +1,4 @@
-//! The partitions that `dohle consume` reads: all selected ones, or its assignment in a group.
+//! The consumer of `dohle consume` and of Kafka's tools. It reads all selected partitions, or its assignment in a group.
 //!
 //! A position moves only in `advance`, which the caller invokes after printing, so a commit never covers a record that is still to be
 //! printed.
@@ -11,18 +11,21 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_client::facts::soon;
 use dohle_client::log_position::Moment;
+use dohle_client::offset_reset::Offsets;
 use dohle_client::{
     Client, ClientError, Committed, Fetched, MarkingReader, Member, Position, Range, Read,
     RetryDeadline, When,
 };
-use dohle_command::connect::Failure;
-use dohle_command::terminal::{plain, print_error};
+use regex::Regex;
 use tokio::time::sleep;
 
-use super::args::Plan;
+use crate::terminal::{eprint_text, plain, print_error};
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
+/// Kafka's `auto.commit.interval.ms`.
+const KAFKA_COMMIT_INTERVAL: Duration = Duration::from_secs(5);
+const KAFKA_DISCOVERY_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a member without partitions sleeps, and the delay between retries of the final commit.
 const PAUSE: Duration = Duration::from_millis(200);
 const LAST_COMMIT_ATTEMPTS: usize = 10;
@@ -32,14 +35,35 @@ const RESPONSES_UNTIL_DELETED: u32 = 2;
 const MAX_FETCH_BYTES: i32 = 50 << 20;
 
 type Positions = BTreeMap<TopicPartition, Position>;
-type Offsets = BTreeMap<TopicPartition, i64>;
+type PartitionCounts = BTreeMap<String, usize>;
 
-pub struct Subscription<'a> {
+pub struct Subscription {
+    /// Empty if a pattern selects the topics.
+    pub topics: Vec<String>,
+    /// The group's committed offset, if any, overrides the start of the range.
+    pub range: Range,
+    pub group: Option<String>,
+    pub dialect: Dialect,
+}
+
+pub enum Dialect {
+    /// Resolves the range once, marks aborted records, and prints notices. `has_start` is true if the user chose the start of the range.
+    Dohle { has_start: bool },
+    /// Resolves the range at each assignment, and only warns about a failed commit. `commits` is `enable.auto.commit`.
+    Kafka {
+        include: Option<Regex>,
+        commits: bool,
+    },
+}
+
+pub struct Consumer<'a> {
     client: &'a Client,
-    plan: &'a Plan,
-    member: Option<Member<'a>>,
-    /// The offset range to read in each partition. The group's committed offset, if any, overrides the start of the range.
+    subscription: &'a Subscription,
+    /// The topics of `Dialect::Kafka` at the last discovery.
+    matched: PartitionCounts,
+    /// The offset range to read in each partition.
     selected: Positions,
+    member: Option<Member<'a>>,
     assigned: Positions,
     /// The group's offsets, as far as this member knows.
     committed: Offsets,
@@ -56,37 +80,63 @@ fn resume_offset(committed: Option<i64>, printed: Option<i64>, start: i64) -> i6
     committed.max(printed).unwrap_or(start)
 }
 
-fn names(plan: &Plan) -> Vec<&str> {
-    plan.topics.iter().map(String::as_str).collect()
+fn names<'a>(subscription: &'a Subscription, matched: &'a PartitionCounts) -> Vec<&'a str> {
+    match subscription.topics.is_empty() {
+        true => matched.keys().map(String::as_str).collect(),
+        false => subscription.topics.iter().map(String::as_str).collect(),
+    }
 }
 
-impl<'a> Subscription<'a> {
-    /// Looks up the range. The group is joined by the first `fetch`.
-    pub async fn new(client: &'a Client, plan: &'a Plan) -> Result<Self, Failure> {
-        let selected = client.exact_positions(&names(plan), &plan.range).await?;
-        if let Moment::Offset(offset) = plan.range.from
-            && selected.values().all(|position| position.next < offset)
-        {
-            print_error(&format!(
-                "no partition has reached offset {offset}; for a timestamp in milliseconds, write @{offset}"
-            ));
-        }
-        Ok(Self {
+impl<'a> Consumer<'a> {
+    /// Looks up the range. Kafka's tools join the group here, and `dohle consume` in its first `fetch`.
+    pub async fn new(
+        client: &'a Client,
+        subscription: &'a Subscription,
+    ) -> Result<Self, ClientError> {
+        let Subscription { range, group, .. } = subscription;
+        let mut consumer = Self {
             client,
-            plan,
-            member: plan.group.as_ref().map(|group| Member::new(client, group)),
-            selected,
+            subscription,
+            matched: PartitionCounts::new(),
+            selected: Positions::new(),
+            member: group.as_ref().map(|group| Member::new(client, group)),
             assigned: Positions::new(),
             committed: Offsets::new(),
             reader: None,
             last_commit: Instant::now(),
             last_discovery: Instant::now(),
             missing: HashMap::new(),
-        })
+        };
+        if consumer.is_kafka() {
+            consumer.matched = consumer.match_topics().await?;
+            consumer.assign().await?;
+            return Ok(consumer);
+        }
+        let topics = names(subscription, &consumer.matched);
+        consumer.selected = client.exact_positions(&topics, range).await?;
+        if let Moment::Offset(offset) = range.from
+            && consumer.selected.values().all(|at| at.next < offset)
+        {
+            print_error(&format!(
+                "no partition has reached offset {offset}; for a timestamp in milliseconds, write @{offset}"
+            ));
+        }
+        Ok(consumer)
+    }
+
+    fn is_kafka(&self) -> bool {
+        matches!(self.subscription.dialect, Dialect::Kafka { .. })
+    }
+
+    fn notify(&self, notice: &str) {
+        if !self.is_kafka() {
+            print_error(notice);
+        }
     }
 
     pub fn is_done(&self) -> bool {
-        self.plan.range.to.is_some() && self.reader.as_ref().is_some_and(MarkingReader::is_done)
+        let is_bounded = self.subscription.range.to.is_some();
+        is_bounded && self.reader.as_ref().is_some_and(MarkingReader::is_done)
     }
 
     /// The number of offsets until the end of the range.
@@ -97,28 +147,27 @@ impl<'a> Subscription<'a> {
     }
 
     /// Returns the records of one fetch response, which may be empty. If this future is canceled, only `close` may be called afterwards.
-    pub async fn fetch(&mut self) -> Result<Vec<Fetched>, Failure> {
-        self.maintain().await?;
+    pub async fn fetch(&mut self) -> Result<Vec<Fetched>, ClientError> {
+        self.heartbeat().await?;
         self.discover().await?;
-        let reads = match &mut self.reader {
-            None => return self.assign().await.map(|()| Vec::new()),
-            Some(reader) if reader.is_done() => {
+        // Without a reader, `assign` commits.
+        if self.reader.is_some() {
+            self.maintain().await?;
+        }
+        let reads = match (&mut self.reader, &mut self.member) {
+            (None, _) => return self.assign().await.map(|()| Vec::new()),
+            (Some(reader), _) if reader.is_done() => {
                 sleep(PAUSE).await;
-                Vec::new()
+                return Ok(Vec::new());
             }
-            Some(reader) => {
-                let reads = match &mut self.member {
-                    Some(member) => member.during(reader.fetch()).await?,
-                    None => Some(reader.fetch().await?),
-                };
-                if reads.is_none() {
-                    self.reader = None;
-                }
-                reads.unwrap_or_default()
-            }
+            (Some(reader), Some(member)) => member.during(reader.fetch()).await?,
+            (Some(reader), None) => Some(reader.fetch().await?),
         };
+        if reads.is_none() {
+            self.reader = None;
+        }
         let mut records = Vec::new();
-        for read in reads {
+        for read in reads.unwrap_or_default() {
             match read {
                 Read::Records(fetched) => records.push(fetched),
                 Read::Gone {
@@ -126,7 +175,7 @@ impl<'a> Subscription<'a> {
                     from,
                     begins,
                 } => {
-                    print_error(&format!(
+                    self.notify(&format!(
                         "{partition}: skipping offsets {from} to {}, which have been deleted",
                         begins - 1
                     ));
@@ -149,24 +198,37 @@ impl<'a> Subscription<'a> {
     }
 
     /// Sends a heartbeat and commits, if they are due.
-    pub async fn maintain(&mut self) -> Result<(), Failure> {
-        let has_joined = self.reader.is_some() || !self.assigned.is_empty();
-        let Some(member) = self.member.as_mut().filter(|_| has_joined) else {
-            return Ok(());
+    pub async fn maintain(&mut self) -> Result<(), ClientError> {
+        self.heartbeat().await?;
+        let interval = match self.is_kafka() {
+            true => KAFKA_COMMIT_INTERVAL,
+            false => COMMIT_INTERVAL,
         };
-        if !member.is_current().await? {
-            self.reader = None;
-        }
-        if self.last_commit.elapsed() >= COMMIT_INTERVAL {
+        if self.last_commit.elapsed() >= interval {
             self.commit().await?;
         }
         Ok(())
     }
 
-    /// Returns false if the group is rebalancing or its coordinator is unavailable.
+    async fn heartbeat(&mut self) -> Result<(), ClientError> {
+        if let Some(member) = &mut self.member
+            && (self.reader.is_some() || !self.assigned.is_empty())
+            && !member.is_current().await?
+        {
+            self.reader = None;
+        }
+        Ok(())
+    }
+
+    /// Also commits partitions without new records, so that the group resumes at their starting offsets. Returns false if the group is rebalancing
+    /// or its coordinator is unavailable.
     async fn commit(&mut self) -> Result<bool, ClientError> {
         self.last_commit = Instant::now();
-        let Some(member) = &self.member else {
+        let is_off = matches!(
+            self.subscription.dialect,
+            Dialect::Kafka { commits: false, .. }
+        );
+        let Some(member) = self.member.as_ref().filter(|_| !is_off) else {
             return Ok(true);
         };
         let mut offsets = BTreeMap::new();
@@ -180,17 +242,56 @@ impl<'a> Subscription<'a> {
                 offsets.insert(partition.clone(), committed);
             }
         }
-        if !offsets.is_empty() && !member.commit(&offsets).await? {
-            return Ok(false);
+        if offsets.is_empty() || member.commit(&offsets).await? {
+            let offsets = offsets.into_iter().map(|(key, at)| (key, at.offset));
+            self.committed.extend(offsets);
+            return Ok(true);
         }
-        for (partition, committed) in offsets {
-            self.committed.insert(partition, committed.offset);
+        if self.is_kafka() {
+            eprint_text("WARN: offsets could not be committed: some records may be read again\n");
         }
-        Ok(true)
+        Ok(false)
+    }
+
+    async fn discover(&mut self) -> Result<(), ClientError> {
+        let elapsed = self.last_discovery.elapsed();
+        match self.is_kafka() {
+            true if elapsed >= KAFKA_DISCOVERY_INTERVAL => {
+                // Ignore errors. The next fetch detects an unreachable cluster.
+                let found = self.match_topics().await.ok();
+                if let Some(found) = found.filter(|found| *found != self.matched) {
+                    (self.matched, self.reader) = (found, None);
+                }
+            }
+            false if elapsed >= DISCOVERY_INTERVAL && self.subscription.range.to.is_none() => {
+                self.discover_partitions().await?;
+            }
+            _ => return Ok(()),
+        }
+        self.last_discovery = Instant::now();
+        Ok(())
+    }
+
+    /// Like Kafka's consumer, lets the broker create a missing topic.
+    async fn match_topics(&self) -> Result<PartitionCounts, ClientError> {
+        let found = match self.subscription.topics.first() {
+            Some(topic) => vec![self.client.topic_soon(topic).await?],
+            None => self.client.metadata(None, false).await?.topics,
+        };
+        let found = found.iter().filter_map(|topic| {
+            let name = topic.name.as_ref()?.as_str();
+            let fits = |include: &Regex| !topic.is_internal && include.is_match(name);
+            let fits = match &self.subscription.dialect {
+                Dialect::Kafka { include, .. } => include.as_ref().is_none_or(fits),
+                Dialect::Dohle { .. } => true,
+            };
+            fits.then(|| (name.to_owned(), topic.partitions.len()))
+        });
+        Ok(found.collect_map())
     }
 
     /// Reports a deleted topic once, and fails if no other topic remains.
-    fn note_missing(&mut self, topic: &str) -> Result<(), Failure> {
+    fn note_missing(&mut self, topic: &str) -> Result<(), ClientError> {
         let count = self.missing.entry(topic.to_owned()).or_default();
         *count = count.saturating_add(1);
         if *count != RESPONSES_UNTIL_DELETED {
@@ -202,8 +303,8 @@ impl<'a> Subscription<'a> {
                 .get(name)
                 .is_some_and(|count| *count >= RESPONSES_UNTIL_DELETED)
         };
-        if self.plan.topics.iter().all(is_deleted) {
-            return Err(message.into());
+        if self.subscription.topics.iter().all(is_deleted) {
+            return Err(ClientError::Other(message));
         }
         print_error(&message);
         Ok(())
@@ -211,12 +312,9 @@ impl<'a> Subscription<'a> {
 
     /// Detects deleted topics and new partitions. New partitions are read from their start. If a request fails, the next attempt detects the same
     /// partitions again.
-    async fn discover(&mut self) -> Result<(), Failure> {
-        let (client, plan) = (self.client, self.plan);
-        if plan.range.to.is_some() || self.last_discovery.elapsed() < DISCOVERY_INTERVAL {
-            return Ok(());
-        }
-        let metadata = soon(client.metadata(Some(&names(plan)), false)).await;
+    async fn discover_partitions(&mut self) -> Result<(), ClientError> {
+        let (client, wanted) = (self.client, self.subscription);
+        let metadata = soon(client.metadata(Some(&names(wanted, &self.matched)), false)).await;
         for topic in metadata.map(|found| found.topics).unwrap_or_default() {
             let name = topic.name.as_ref().map_or("", |name| name.as_str());
             if topic.error_code == ErrorCode::UnknownTopicOrPartition.code() {
@@ -236,9 +334,9 @@ impl<'a> Subscription<'a> {
                 from: Moment::Start,
                 to: None,
                 partitions: indexes.filter(is_new).collect(),
-                committed: plan.range.committed,
+                committed: wanted.range.committed,
             };
-            if range.partitions.is_empty() || !plan.range.partitions.is_empty() {
+            if range.partitions.is_empty() || !wanted.range.partitions.is_empty() {
                 continue;
             }
             let found = soon(client.positions(&[name], &range)).await;
@@ -247,36 +345,40 @@ impl<'a> Subscription<'a> {
                 self.reader = None;
             }
         }
-        self.last_discovery = Instant::now();
         Ok(())
     }
 
-    async fn assign(&mut self) -> Result<(), Failure> {
-        let plan = self.plan;
+    /// Joins the group, if any, and determines the assigned partitions and their starting offsets.
+    async fn assign(&mut self) -> Result<(), ClientError> {
         self.commit().await?;
-        let mut assigned = self.selected.clone();
-        if let (Some(member), Some(group)) = (&mut self.member, &plan.group) {
-            let assignment = member.join(&names(plan)).await?;
+        let Subscription { range, group, .. } = self.subscription;
+        let topics = names(self.subscription, &self.matched);
+        let mut assignment = BTreeSet::new();
+        if let Some(member) = &mut self.member {
+            assignment = member.join(&topics).await?;
+            self.assigned.retain(|key, _| assignment.contains(key));
+        }
+        let mut assigned = match self.is_kafka() {
+            true => self.client.positions(&topics, range).await?,
+            false => self.selected.clone(),
+        };
+        if let Some(group) = group {
             assigned.retain(|partition, _| assignment.contains(partition));
-            self.assigned
-                .retain(|partition, _| assignment.contains(partition));
             self.load_offsets(group, &assignment).await?;
         }
+        let stable = match range.committed || self.is_kafka() {
+            true => Offsets::new(),
+            false => end_offsets(self.client, assigned.keys(), true).await,
+        };
+        let mut positions = BTreeMap::new();
         for (partition, position) in &mut assigned {
             let printed = self.assigned.get(partition).map(|own| own.next);
             let committed = self.committed.get(partition).copied();
             position.next = resume_offset(committed, printed, position.next);
-        }
-        let stable: Offsets = match plan.range.committed {
-            true => assigned
-                .keys()
-                .map(|key| (key.clone(), i64::MAX))
-                .collect_map(),
-            false => end_offsets(self.client, assigned.keys(), true).await,
-        };
-        let mut positions = BTreeMap::new();
-        for (partition, position) in &assigned {
-            let last_stable = stable.get(partition).copied().unwrap_or(position.next);
+            let last_stable = match range.committed {
+                true => i64::MAX,
+                false => stable.get(partition).copied().unwrap_or(position.next),
+            };
             positions.insert(partition.clone(), (*position, last_stable));
         }
         self.reader = Some(MarkingReader::new(self.client, positions, MAX_FETCH_BYTES));
@@ -288,24 +390,29 @@ impl<'a> Subscription<'a> {
         &mut self,
         group: &str,
         assignment: &BTreeSet<TopicPartition>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ClientError> {
         let mut offsets = group_offsets(self.client, group).await?;
         offsets.retain(|partition, _| assignment.contains(partition));
         let group = plain(group);
+        // Kafka's tools keep an offset beyond the log end under `read_committed`.
+        let checks_ends = !self.is_kafka() || !self.subscription.range.committed;
         for (partition, end) in end_offsets(self.client, assignment.iter(), false).await {
-            if let Some(offset) = offsets.get(&partition).copied().filter(|at| *at > end) {
-                print_error(&format!(
+            let offset = offsets.get(&partition).copied();
+            if let Some(offset) = offset.filter(|at| checks_ends && *at > end) {
+                self.notify(&format!(
                     "{partition}: ignoring offset {offset} of group {group}, because the log ends at {end}"
                 ));
                 offsets.remove(&partition);
             }
         }
+        let dialect = &self.subscription.dialect;
+        let has_start = matches!(dialect, Dialect::Dohle { has_start: true });
         if assignment.is_empty() {
-            print_error(&format!(
+            self.notify(&format!(
                 "group {group}: all partitions are assigned to other members"
             ));
-        } else if self.plan.has_start && self.assigned.is_empty() && !offsets.is_empty() {
-            print_error(&format!(
+        } else if has_start && self.assigned.is_empty() && !offsets.is_empty() {
+            self.notify(&format!(
                 "group {group}: resuming at the committed offsets; to start elsewhere, use `dohle groups reset`"
             ));
         }
@@ -314,8 +421,9 @@ impl<'a> Subscription<'a> {
     }
 
     /// Commits and leaves the group.
-    pub async fn close(mut self) -> Result<(), Failure> {
-        let mut outcome = self.commit().await;
+    pub async fn close(mut self) -> Result<(), ClientError> {
+        let is_kafka = self.is_kafka();
+        let mut outcome = self.commit().await.map(|is_done| is_done || is_kafka);
         for _ in 1..LAST_COMMIT_ATTEMPTS {
             if matches!(outcome, Ok(false)) {
                 sleep(PAUSE).await;
@@ -327,7 +435,7 @@ impl<'a> Subscription<'a> {
         }
         match outcome? {
             true => Ok(()),
-            false => Err("cannot commit the offsets: the group is rebalancing or its coordinator is unavailable; some records will be read again".into()),
+            false => Err(ClientError::Other("cannot commit the offsets: the group is rebalancing or its coordinator is unavailable; some records will be read again".to_owned())),
         }
     }
 }
