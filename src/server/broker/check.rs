@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use super::security;
 use super::{BrokerError, ZabPeerError};
 use crate::access_warnings::startup_warnings;
+use crate::http_ports::{host_and_port, split_list};
 use crate::listeners::registered_host;
 use dohle_base::config::broker::absolute;
 use dohle_base::config::{BrokerConfig, PAGES, SecurityProtocol, declared_topics};
@@ -24,6 +25,7 @@ use dohle_zab::founding::{are_strangers, can_be_alone};
 use dohle_zab_log::newest_voters;
 
 const STORE: &str = "ssl.keystore.location";
+const REDPANDA: &str = "http.redpanda.listen";
 
 /// The results of the check. No two lines report the same problem.
 #[derive(Debug, Default)]
@@ -32,6 +34,17 @@ pub struct Findings {
     pub faults: Vec<String>,
     /// Problems that do not prevent the node from starting, but keep it from serving some clients.
     pub warnings: Vec<String>,
+}
+
+impl Findings {
+    /// A node starts without its addresses for Redpanda's health checks.
+    fn add_bind_error(&mut self, option: &str, reason: &str) {
+        let lines = match option {
+            REDPANDA => &mut self.warnings,
+            _ => &mut self.faults,
+        };
+        add(lines, format!("{option}: {reason}"));
+    }
 }
 
 /// `service_faults` are the results of the services' own checks.
@@ -69,7 +82,7 @@ pub fn examine(config: &BrokerConfig, service_faults: Vec<String>) -> Findings {
             }
         }
     }
-    if config.http_tls && !config.http_listen.is_empty() {
+    if security::serves_https(config) {
         keys(config, PAGES, None, &mut found.warnings);
     }
     found.warnings.extend(links(config).ok().flatten());
@@ -146,19 +159,21 @@ fn addresses(config: &BrokerConfig, found: &mut Findings) {
     let mut all: Vec<(&str, String, u16)> = clients
         .map(|client| ("listeners", client.host.clone(), client.port))
         .collect();
-    let registry = &crate::registry_address(config);
-    let registry = registry
-        .split(',')
-        .map(|address| ("schema.registry.listen", address.trim()));
-    for (option, address) in [("http.listen", config.http_listen.as_str())]
-        .into_iter()
-        .chain(registry)
-    {
-        let Some((host, port)) = address.rsplit_once(':') else {
-            continue;
-        };
-        let host = host.trim_matches(['[', ']']).to_owned();
-        all.extend(port.parse::<u16>().ok().map(|port| (option, host, port)));
+    // A malformed `http.listen` is rejected when the options are loaded.
+    if let Ok((host, port)) = host_and_port(&config.http_listen) {
+        all.push(("http.listen", host.to_owned(), port));
+    }
+    let registry = crate::registry_address(config);
+    for (option, list) in [
+        ("schema.registry.listen", &registry),
+        (REDPANDA, &config.http_redpanda_listen),
+    ] {
+        for address in split_list(list) {
+            match host_and_port(address) {
+                Ok((host, port)) => all.push((option, host.to_owned(), port)),
+                Err(error) => found.add_bind_error(option, &format!("{address}: {error}")),
+            }
+        }
     }
     // `ensemble.listener` is compared with the other listeners when it is parsed.
     let mut voters = config.ensemble_voters.iter();
@@ -172,12 +187,9 @@ fn addresses(config: &BrokerConfig, found: &mut Findings) {
             overlap && taken == port && *port != 0
         });
         if let Some((other, ..)) = clash {
-            add(
-                &mut found.faults,
-                format!(
-                    "{option}: port {port} is also used by {other}: use a different port for each"
-                ),
-            );
+            let reason =
+                format!("port {port} is also used by {other}: use a different port for each");
+            found.add_bind_error(option, &reason);
         }
         // Only a warning, because the file may be meant for another machine.
         let address = host.parse::<IpAddr>().ok().filter(|_| !is_anywhere(host));
@@ -185,9 +197,12 @@ fn addresses(config: &BrokerConfig, found: &mut Findings) {
         if bound.is_some_and(|bound| {
             bound.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
         }) {
-            let message = format!(
-                "{option}: {host} is not an address of this machine, so the node would not start here"
-            );
+            let effect = match *option {
+                REDPANDA => "would not listen on it",
+                _ => "would not start here",
+            };
+            let message =
+                format!("{option}: {host} is not an address of this machine, so the node {effect}");
             add(&mut found.warnings, message);
         }
     }
@@ -587,6 +602,18 @@ mod tests {
         ] {
             let mut faults = found.faults.iter();
             assert!(faults.any(|line| line.contains(expected)), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn an_unusable_redpanda_address_gets_a_warning() {
+        for (value, expected) in [
+            ("localhost:9644,localhost", "localhost: the port is missing"),
+            ("localhost:9404", "port 9404 is also used by http.listen"),
+        ] {
+            let found = found(&[(REDPANDA, value)]);
+            assert!(found.faults.is_empty(), "{found:?}");
+            assert!(found.warnings.concat().contains(expected), "{found:?}");
         }
     }
 }

@@ -11,7 +11,12 @@ use dohle_host::listen::{listen, resolve};
 const MAIN: &str = "http.listen";
 const BACKLOG: i32 = 128;
 
-async fn bind(address: &str) -> std::io::Result<TcpListener> {
+pub(crate) fn split_list(addresses: &str) -> impl Iterator<Item = &str> {
+    let addresses = addresses.split(',').map(str::trim);
+    addresses.filter(|address| !address.is_empty())
+}
+
+pub(crate) fn host_and_port(address: &str) -> std::io::Result<(&str, u16)> {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let port = port.parse().map_err(|_| {
         Error::new(
@@ -19,7 +24,11 @@ async fn bind(address: &str) -> std::io::Result<TcpListener> {
             "the port is missing or is not a number",
         )
     })?;
-    let host = host.trim_start_matches('[').trim_end_matches(']');
+    Ok((host.trim_start_matches('[').trim_end_matches(']'), port))
+}
+
+async fn bind(address: &str) -> std::io::Result<TcpListener> {
+    let (host, port) = host_and_port(address)?;
     listen(&resolve(host, port).await?, BACKLOG, |_| Ok(()))
 }
 
@@ -56,11 +65,7 @@ pub(crate) async fn bind_main(config: &BrokerConfig) -> Result<Option<TcpListene
 
 pub(crate) async fn bind_registry(addresses: &str) -> Result<Vec<TcpListener>, BrokerError> {
     let mut sockets = Vec::new();
-    for address in addresses
-        .split(',')
-        .map(str::trim)
-        .filter(|address| !address.is_empty())
-    {
+    for address in split_list(addresses) {
         let socket = bind(address).await;
         sockets.push(
             socket.map_err(|error| failed("schema.registry.listen", address, reason(&error)))?,
@@ -72,8 +77,7 @@ pub(crate) async fn bind_registry(addresses: &str) -> Result<Vec<TcpListener>, B
 /// The image sets these addresses by default, and several nodes may share one network. A conflict therefore does not prevent the start.
 pub(crate) async fn bind_redpanda(config: &BrokerConfig) -> Vec<TcpListener> {
     let mut sockets = Vec::new();
-    let addresses = config.http_redpanda_listen.split(',').map(str::trim);
-    for address in addresses.filter(|address| !address.is_empty()) {
+    for address in split_list(&config.http_redpanda_listen) {
         match bind(address).await {
             Ok(socket) => sockets.push(socket),
             Err(error) => {

@@ -75,7 +75,7 @@ pub(crate) fn check_listeners(
     listeners.try_for_each(|listener| check(&listener.name))
 }
 
-fn serves_https(config: &BrokerConfig) -> bool {
+pub(crate) fn serves_https(config: &BrokerConfig) -> bool {
     let registry = crate::registry_address(config);
     let addresses = [&config.http_listen, &config.http_redpanda_listen, &registry];
     config.http_tls && addresses.iter().any(|address| !address.is_empty())

@@ -157,7 +157,8 @@ fn respect_options(
 fn files(node: &Node<'_>) -> Vec<&'static str> {
     let is_for_rpk = |file: &str| {
         let text = node.container.read(file).unwrap_or_default();
-        let leaves = yaml::leaves(&text, "").unwrap_or_default();
+        let mut leaves = yaml::leaves(&text, "").unwrap_or_default();
+        leaves.retain(|leaf| !leaf.key.ends_with(yaml::EMPTY_LIST));
         !leaves.is_empty() && leaves.iter().all(|leaf| is_within(&leaf.key, "rpk"))
     };
     let mut files = vec![NODE_FILE, CLUSTER_FILE];

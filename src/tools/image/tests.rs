@@ -383,6 +383,29 @@ fn redpandas_flags_become_options() {
 }
 
 #[test]
+fn an_empty_list_disables_redpandas_admin_port() {
+    for (yaml, line, expected) in [
+        ("redpanda: {}", "start --set redpanda.admin=[]", None),
+        ("redpanda: {admin: []}", "start", None),
+        (
+            "redpanda: {seed_servers: []}",
+            "start",
+            Some("0.0.0.0:9644"),
+        ),
+        (
+            "redpanda: {admin: []}",
+            "start --set redpanda.admin[0].port=1",
+            Some("0.0.0.0:1"),
+        ),
+    ] {
+        let plan = Fake::new()
+            .file("/etc/redpanda/redpanda.yaml", yaml)
+            .plan(line);
+        assert_eq!(option(&plan, "http.redpanda.listen"), expected, "{line}");
+    }
+}
+
+#[test]
 fn redpandas_security_settings_apply_or_are_rejected() {
     let yaml = "redpanda:\n  kafka_api:\n    - {name: a, address: 0.0.0.0, port: 1, authentication_method: sasl}\n";
     for (file, text, line) in [

@@ -199,7 +199,9 @@ pub(super) fn translate(
 
 /// Only health checks use these addresses, so a faulty one does not prevent the start.
 fn admin_api(properties: &mut Properties, plan: &mut Plan) {
+    let is_disabled = properties.take("redpanda.admin[]").is_some();
     match take_addresses(properties, "redpanda.admin", ADMIN_PORT) {
+        Ok(addresses) if is_disabled && addresses.is_empty() => {}
         Ok(mut addresses) => {
             addresses.resize(addresses.len().max(1), Address::any(ADMIN_PORT));
             let input = addresses.first().map_or(DEFAULT, |first| &first.input);

@@ -164,10 +164,11 @@ fn is_guarded(key: &str) -> bool {
         && !OUTBOUND.iter().any(|prefix| key.starts_with(prefix))
 }
 
-/// The value that stands for null, if null removes a limit. For any other property, null is the same as no value.
+/// The value that stands for null, if null removes a limit or a default. For any other property, null is the same as no value.
 pub(super) fn value_of_null(key: &str) -> Option<String> {
     match key.strip_prefix("redpanda.")? {
         "log_retention_ms" | "delete_retention_ms" | "retention_bytes" => Some("-1".to_owned()),
+        "admin[]" => Some(String::new()),
         "log_segment_ms" | "tombstone_retention_ms" | "group_offset_retention_sec" => {
             Some(i64::MAX.to_string())
         }

@@ -4,6 +4,9 @@ use saphyr_parser::{Event, Parser, ScalarStyle, ScanError};
 
 const NULLS: [&str; 5] = ["", "~", "null", "Null", "NULL"];
 
+/// An empty list is a null whose key has this suffix.
+pub(super) const EMPTY_LIST: &str = "[]";
+
 #[derive(Debug, thiserror::Error)]
 pub(super) enum YamlError {
     #[error("not valid YAML: {0}")]
@@ -36,7 +39,10 @@ pub(super) fn leaves(text: &str, prefix: &str) -> Result<Vec<Leaf>, YamlError> {
             Event::MappingStart(..) => (None, Some(Level::Mapping(None))),
             Event::SequenceStart(..) => (None, Some(Level::Sequence(0))),
             Event::MappingEnd | Event::SequenceEnd => {
-                levels.pop();
+                if let Some((path, Level::Sequence(0))) = levels.pop() {
+                    let (key, value) = (path + EMPTY_LIST, None);
+                    leaves.push(Leaf { key, value, line });
+                }
                 continue;
             }
             Event::Alias(_) => return Err(YamlError::Unsupported(line)),
