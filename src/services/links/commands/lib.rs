@@ -338,13 +338,13 @@ fn rows(shown: &[LinkStatus], output: OutputArgs) -> Rows {
 
 /// Also removes the warnings from the troubles, which go to standard output.
 fn print_warnings(link: &mut LinkStatus) {
+    let mut warnings = BTreeSet::new();
     for topic in &mut link.topics {
-        for warning in topic
-            .troubles
-            .extract_if(.., |trouble| trouble.starts_with(WARNING))
-        {
-            dohle_command::terminal::eprint_text(&format!("{warning}\n"));
-        }
+        let troubles = &mut topic.troubles;
+        warnings.extend(troubles.extract_if(.., |trouble| trouble.starts_with(WARNING)));
+    }
+    for warning in warnings {
+        dohle_command::terminal::eprint_text(&format!("{warning}\n"));
     }
 }
 
@@ -446,7 +446,7 @@ fn promote(
         })?
     };
     let warned = promotion_warnings(&before, what);
-    for warning in &warned {
+    for warning in BTreeSet::from_iter(&warned) {
         dohle_command::terminal::eprint_text(&format!("{warning}\n"));
     }
     let mut path = format!(

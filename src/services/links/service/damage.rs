@@ -2,23 +2,44 @@
 
 use crate::status::{LinkStatus, WARNING};
 use dohle_base::cold::join_all;
+use dohle_base::types::NodeId;
 use dohle_controller::links::MirrorState;
 use dohle_explain::damage::{DamagedReplica, RepairState};
 use dohle_node::Node;
 
-/// The damaged replicas of linked topics for which no good copy is known. Brokers that do not respond are skipped.
-pub(super) async fn unrepaired(node: &Node) -> Vec<DamagedReplica> {
-    let image = node.metadata();
-    let mut queries = Vec::new();
-    if image.links().links().next().is_some() {
-        for broker in image.brokers().filter(|broker| broker.is_active()) {
+#[derive(Default)]
+pub(super) struct Damage {
+    /// The damaged replicas of linked topics for which no good copy is known.
+    pub(super) unrepaired: Vec<DamagedReplica>,
+    /// The brokers that are down, or did not report their damage.
+    unchecked: Vec<NodeId>,
+}
+
+pub(super) async fn query(node: &Node) -> Damage {
+    let (image, mut damage) = (node.metadata(), Damage::default());
+    if image.links().links().next().is_none() {
+        return damage;
+    }
+    let (mut ids, mut queries) = (Vec::new(), Vec::new());
+    for broker in image.brokers() {
+        if broker.is_active() || broker.id == node.id {
+            ids.push(broker.id);
             queries.push(node.replicas.damage_on(broker.id));
+        } else {
+            damage.unchecked.push(broker.id);
         }
     }
-    let reports = join_all(queries).await.into_iter().flatten().flatten();
-    reports
-        .filter(|replica| lacks_records(replica) && image.links().topic(&replica.topic).is_some())
-        .collect()
+    let reports = join_all(queries).await;
+    for (id, report) in ids.into_iter().zip(reports) {
+        match report {
+            Some(replicas) => damage.unrepaired.extend(replicas),
+            None => damage.unchecked.push(id),
+        }
+    }
+    damage
+        .unrepaired
+        .retain(|replica| lacks_records(replica) && image.links().topic(&replica.topic).is_some());
+    damage
 }
 
 fn lacks_records(replica: &DamagedReplica) -> bool {
@@ -33,12 +54,30 @@ pub(super) fn is_mirror(node: &Node, topic: &str) -> bool {
     linked.is_some_and(|linked| linked.state != MirrorState::Own)
 }
 
-/// Adds a warning to each damaged topic.
-pub(super) fn add_warnings(node: &Node, damaged: &[DamagedReplica], links: &mut [LinkStatus]) {
+/// Adds a warning to each topic that is damaged, or has a replica that was not checked. A warning does not block a promotion.
+pub(super) fn add_warnings(node: &Node, damage: &Damage, links: &mut [LinkStatus]) {
+    let image = node.metadata();
     for topic in links.iter_mut().flat_map(|link| &mut link.topics) {
-        for replica in damaged.iter().filter(|replica| replica.topic == topic.name) {
+        for replica in damage
+            .unrepaired
+            .iter()
+            .filter(|replica| replica.topic == topic.name)
+        {
             let text = warning(replica, is_mirror(node, &replica.topic));
             topic.troubles.push(text);
+        }
+        let Some(local) = image.topic(&topic.name) else {
+            continue;
+        };
+        for id in &damage.unchecked {
+            if local
+                .partitions()
+                .any(|(_, state)| state.replicas.contains(id))
+            {
+                topic.troubles.push(format!(
+                    "{WARNING}broker {id} is down or did not respond, so its replicas were not checked for damaged records. Keep the source cluster until `dohle link status` can check them"
+                ));
+            }
         }
     }
 }

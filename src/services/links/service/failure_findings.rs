@@ -43,7 +43,7 @@ impl QueryHandler for LinkFailures {
             return None;
         }
         let mut failures = Failures::default();
-        for replica in damage::unrepaired(node).await {
+        for replica in damage::query(node).await.unrepaired {
             if damage::is_mirror(node, &replica.topic)
                 && sender.may(Operation::Describe, ResourceType::Topic, &replica.topic)
             {

@@ -108,7 +108,7 @@ pub(super) async fn of(service: &ClusterLinks, node: &Node) -> Vec<LinkStatus> {
     for link in image.links().links() {
         queries.push(of_link(service, node, link));
     }
-    let (mut all, damaged) = tokio::join!(join_all(queries), crate::damage::unrepaired(node));
+    let (mut all, damaged) = tokio::join!(join_all(queries), crate::damage::query(node));
     crate::damage::add_warnings(node, &damaged, &mut all);
     *shown = Some((Instant::now(), image.applied(), all.clone()));
     all
