@@ -7,6 +7,7 @@ use std::io::{self, Read as _, Write as _};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ClientConnection, SignatureScheme, StreamOwned};
@@ -33,6 +34,8 @@ pub struct ClientTls {
     is_key_store_shared: bool,
     /// The name of the trust store in errors.
     trust_option: &'static str,
+    /// Keeps the stores watched for expiry between the requests of short-lived clients.
+    last_loaded: Arc<Mutex<Option<Arc<ClientConfig>>>>,
 }
 
 impl ClientTls {
@@ -91,6 +94,7 @@ impl ClientTls {
                 is_trust_store_shared: false,
                 is_key_store_shared: false,
                 trust_option: TRUST_STORE,
+                last_loaded: Arc::default(),
             },
             false => Self::sharing_trust(options, shared),
         })
@@ -110,6 +114,7 @@ impl ClientTls {
             is_trust_store_shared: true,
             is_key_store_shared: false,
             trust_option: TRUST_STORE,
+            last_loaded: Arc::default(),
         }
     }
 
@@ -134,7 +139,9 @@ impl ClientTls {
             is_key_store_optional: self.is_key_store_shared,
             choose_key,
         };
-        client_stores::config(&self.options, rules)
+        let config = client_stores::config(&self.options, rules)?;
+        *self.last_loaded.lock() = Some(Arc::clone(&config));
+        Ok(config)
     }
 }
 

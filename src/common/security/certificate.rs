@@ -107,7 +107,7 @@ pub fn first_ca_expiry(
 }
 
 /// The entry of a trust store that expires next after `now`, in seconds since 1970. Of several certificates for one CA, the one that expires
-/// last counts. A large store is ignored: it is a public bundle, in which some unused CA is always about to expire.
+/// last counts. A large store is ignored: it is a public bundle, in which some unused CA is always about to expire. See `first_used_expiry`.
 pub fn next_trusted_expiry(trusted: &[CertificateDer<'_>], now: i64) -> Option<CaExpiry> {
     const MAX_WATCHED: usize = 20;
     if trusted.len() > MAX_WATCHED {
@@ -171,6 +171,30 @@ mod tests {
             let subject = next_trusted_expiry(&trusted, now).map(|next| next.subject);
             assert_eq!(subject.as_deref(), expected);
         }
+    }
+
+    #[test]
+    fn a_ca_in_a_large_trust_store_is_watched_once_it_has_verified_a_certificate() {
+        use crate::certification_path::{Trusted, first_used_expiry};
+        let [key, own_key] = [(); 2].map(|()| KeyPair::generate().unwrap());
+        let ca = |name: &str, year: i32| {
+            let mut params = params(name, year);
+            params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+            params.self_signed(&key).unwrap().der().clone()
+        };
+        let mut store = vec![ca("unused", 2036); 30];
+        store.extend([ca("used", 2040), ca("used", 2050)]);
+        let trusted = Trusted::new(&store, false);
+        assert_eq!(first_used_expiry(&trusted), None);
+        let issuer = Issuer::new(params("used", 2040), key);
+        let own = params("own", 2070).signed_by(&own_key, &issuer).unwrap();
+        let now = date_time_ymd(2035, 1, 1).unix_timestamp();
+        trusted.check_server(own.der(), &[], now).unwrap();
+        let expected = CaExpiry {
+            not_after: date_time_ymd(2050, 1, 1).unix_timestamp(),
+            subject: "CN=used".to_owned(),
+        };
+        assert_eq!(first_used_expiry(&trusted), Some(expected));
     }
 
     #[test]

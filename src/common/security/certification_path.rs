@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, Error, OtherError};
@@ -16,7 +17,7 @@ use x509_parser::public_key::PublicKey;
 use x509_parser::x509::X509Version;
 
 use super::signature::{self};
-use crate::certificate::{is_authority, is_for_servers, parse};
+use crate::certificate::{CaExpiry, is_authority, is_for_servers, parse};
 use crate::names::{Folded, may_name};
 use crate::signature::Signed;
 
@@ -82,9 +83,37 @@ const MAX_SIGNATURES: usize = 32;
 /// A trust store.
 #[derive(Debug)]
 pub struct Trusted {
-    by_name: BTreeMap<Folded, Vec<CertificateDer<'static>>>,
+    by_name: BTreeMap<Folded, Vec<Anchor>>,
     /// `ssl.weak.certificates.allowed`
     allows_weak: bool,
+}
+
+#[derive(Debug)]
+struct Anchor {
+    der: CertificateDer<'static>,
+    /// A valid path has ended at this certificate.
+    is_used: AtomicBool,
+}
+
+/// The first entry to expire of those that have verified a certificate. Of several certificates for one CA, the one that expires last counts.
+pub fn first_used_expiry(trusted: &Trusted) -> Option<CaExpiry> {
+    let mut expiries = Vec::new();
+    for namesakes in trusted.by_name.values() {
+        let used = namesakes
+            .iter()
+            .filter(|anchor| anchor.is_used.load(Ordering::Relaxed));
+        for ca in used.filter_map(|anchor| parse(&anchor.der)) {
+            let latest = namesakes
+                .iter()
+                .filter_map(|other| parse(&other.der))
+                .filter(|other| other.public_key().raw == ca.public_key().raw)
+                .map(|other| other.validity().not_after.timestamp())
+                .max();
+            let subject = ca.subject().to_string();
+            expiries.extend(latest.map(|not_after| CaExpiry { not_after, subject }));
+        }
+    }
+    expiries.into_iter().min()
 }
 
 struct Search<'a> {
@@ -103,7 +132,10 @@ impl Trusted {
         for certificate in certificates {
             if let Some(parsed) = parse(certificate) {
                 let same_name = by_name.entry(Folded::of(parsed.subject())).or_default();
-                same_name.push(certificate.clone());
+                same_name.push(Anchor {
+                    der: certificate.clone(),
+                    is_used: AtomicBool::new(false),
+                });
             }
         }
         Self {
@@ -144,8 +176,11 @@ impl Trusted {
             return Err(CertificateRejection::Key);
         }
         let namesakes = self.by_name.get(&Folded::of(client.subject()));
-        if namesakes.is_some_and(|certificates| certificates.contains(own)) {
-            return check_time(&client, now);
+        let mut namesakes = namesakes.into_iter().flatten();
+        if let Some(pinned) = namesakes.find(|anchor| anchor.der.as_ref() == own.as_ref()) {
+            check_time(&client, now)?;
+            pinned.is_used.store(true, Ordering::Relaxed);
+            return Ok(());
         }
         let shown: Vec<_> = above.iter().take(LONGEST).filter_map(parse).collect();
         let mut search = Search {
@@ -170,12 +205,16 @@ impl Search<'_> {
         };
         let issuer = Folded::of(last.issuer());
         let trusted = self.trusted;
-        for anchor in trusted.by_name.get(&issuer).into_iter().flatten() {
-            let Some(anchor) = parse(anchor).filter(|anchor| self.has_signed(anchor, last)) else {
+        for entry in trusted.by_name.get(&issuer).into_iter().flatten() {
+            let Some(anchor) = parse(&entry.der).filter(|anchor| self.has_signed(anchor, last))
+            else {
                 continue;
             };
             match check_path(path, &anchor, self.now, trusted.allows_weak) {
-                Ok(()) => return true,
+                Ok(()) => {
+                    entry.is_used.store(true, Ordering::Relaxed);
+                    return true;
+                }
                 Err(reason) => self.rejection = reason,
             }
         }

@@ -6,8 +6,8 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use dohle_security::certificate;
-use dohle_security::certification_path::{CertificateRejection, Trusted};
+use dohle_security::certificate::{self, CaExpiry};
+use dohle_security::certification_path::{CertificateRejection, Trusted, first_used_expiry};
 
 #[derive(Debug)]
 pub struct ClientCertificates {
@@ -43,6 +43,11 @@ impl ClientCertificates {
     pub fn reporting_to(mut self, report: fn(&CertificateDer<'_>, CertificateRejection)) -> Self {
         self.on_rejection = report;
         self
+    }
+
+    /// The first CA to expire of those that have verified a client.
+    pub fn used_expiry(&self) -> Option<CaExpiry> {
+        first_used_expiry(&self.trusted)
     }
 
     /// Validates a client's certificate `own`, with the rest of its chain in `above`.

@@ -16,8 +16,8 @@ use crate::client_stores::{self, ClientRules};
 use crate::keystore::read_pem;
 use crate::options::{TRUST_STORE, authorities, text};
 use dohle_base::config::BrokerOptions;
-use dohle_security::certificate;
-use dohle_security::certification_path::{CertificateRejection, Trusted};
+use dohle_security::certificate::{self, CaExpiry};
+use dohle_security::certification_path::{CertificateRejection, Trusted, first_used_expiry};
 use dohle_security::names::is_of_host;
 
 /// The system's CA bundle on Debian and Alpine, Red Hat, SUSE, and other systems. `SSL_CERT_FILE` takes precedence.
@@ -47,6 +47,8 @@ pub struct Authorities {
     /// An error is reported in each handshake.
     trusted: Result<Trusted, String>,
     has_store: bool,
+    /// The entry of the configured trust store that expires next, unless the store is large.
+    next_expiry: Option<CaExpiry>,
     /// The option or flag that errors name as the source of trusted CAs.
     pub option: &'static str,
 }
@@ -57,6 +59,7 @@ impl Authorities {
         Self::load(options, false).unwrap_or_else(|error| Self {
             trusted: Err(error.to_string()),
             has_store: true,
+            next_expiry: None,
             option: TRUST_STORE,
         })
     }
@@ -65,6 +68,10 @@ impl Authorities {
     pub fn load(options: &BrokerOptions, adds_system: bool) -> Result<Self, TlsError> {
         let store = authorities(options)?;
         let has_store = store.is_some();
+        let now = UnixTime::now().as_secs().cast_signed();
+        let next_expiry = store
+            .as_ref()
+            .and_then(|store| certificate::next_trusted_expiry(store, now));
         let all = match store {
             Some(mut store) if adds_system => {
                 store.extend(system_authorities().unwrap_or_default());
@@ -76,8 +83,15 @@ impl Authorities {
         Ok(Self {
             trusted: all.map(|all| Trusted::new(&all, options.ssl_weak_certificates_allowed)),
             has_store,
+            next_expiry,
             option: TRUST_STORE,
         })
+    }
+
+    /// The first CA to expire of those in a small trust store, and those that have verified a server.
+    pub(crate) fn first_expiry(&self) -> Option<CaExpiry> {
+        let used = self.trusted.as_ref().ok().and_then(first_used_expiry);
+        used.into_iter().chain(self.next_expiry.clone()).min()
     }
 
     /// Checks that the certificate chains to a trusted CA and, if `host` is given, that it is valid for that host.

@@ -30,6 +30,7 @@ use dohle_node::Node;
 use dohle_node::monitoring::readiness::Readiness;
 use dohle_security::certificate::{self, CaExpiry};
 use dohle_security::first_users;
+use dohle_tls::client_stores;
 
 /// How often to check whether all nodes have been upgraded.
 const RELEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -223,6 +224,7 @@ pub(crate) async fn refresh(
         remembered = Arc::downgrade(&config);
         if has_new_options
             || ensemble.is_some()
+            || client_stores::has_clients()
             || secured.iter().any(|(_, security)| has_something(security))
         {
             let (ensemble, (mut warned, mut files)) =
@@ -235,6 +237,10 @@ pub(crate) async fn refresh(
                 if let Some(tls) = &ensemble {
                     ensemble_tls::reload(tls);
                     warn_of_end(ENSEMBLE, expiry(tls), &mut warned);
+                }
+                client_stores::reload_all();
+                if let Some(expiry) = outgoing_expiry() {
+                    warn_of_end(OUTGOING, expiry, &mut warned);
                 }
                 (warned, files)
             };
@@ -376,6 +382,8 @@ fn refresh_keys(listener: &str, bearers: &Authority, warned: &mut WarningTimes) 
 
 /// The name of the peer connections in logs and metrics.
 const ENSEMBLE: &str = "ensemble";
+/// The name of all connections to other systems in logs and metrics.
+const OUTGOING: &str = "outgoing";
 
 /// When a certificate stops being accepted.
 struct Expiry {
@@ -402,6 +410,11 @@ fn expiry(tls: &Tls) -> Expiry {
     Expiry::new(own, tls.ca_expiry())
 }
 
+fn outgoing_expiry() -> Option<Expiry> {
+    let first = client_stores::first_expiry()?;
+    Some(Expiry::new(i64::MAX, Some(first)))
+}
+
 /// Reports the expiry times of certificates, and the state of the token verification keys.
 pub(crate) struct Certificates {
     pub(crate) listeners: Arc<ArcSwap<Secured>>,
@@ -413,6 +426,9 @@ impl Collect for Certificates {
     fn collect(&self, samples: &mut Samples) {
         if let Some(Expiry { ends, .. }) = self.of_ensemble.get().map(expiry) {
             samples.push(table::CERTIFICATE_ENDS, &[ENSEMBLE], ends as f64);
+        }
+        if let Some(Expiry { ends, .. }) = outgoing_expiry() {
+            samples.push(table::CERTIFICATE_ENDS, &[OUTGOING], ends as f64);
         }
         for (listener, security) in self.listeners.load().iter() {
             if let Some((tls, _)) = &security.tls {
@@ -481,6 +497,10 @@ fn warn_of_end(listener: &str, Expiry { ends, ca }: Expiry, warned: &mut Warning
         return;
     }
     let (name, effect) = match ca {
+        Some(subject) if listener == OUTGOING => (
+            format!("the certificate {subject} of outgoing connections"),
+            "connections that depend on it may fail",
+        ),
         Some(ca) => (
             format!("the CA certificate {ca} of {listener}"),
             "connections that depend on it may fail",

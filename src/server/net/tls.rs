@@ -49,6 +49,8 @@ struct Served {
     needs_certificate: bool,
     /// Verifies clients against the trust store alone. `None` if the listener requests no certificate.
     trust_store: Option<ClientCertificates>,
+    /// Verifies clients in handshakes.
+    verifier: Option<Arc<ClientCertificates>>,
 }
 
 pub struct Tls {
@@ -78,7 +80,12 @@ impl Tls {
 
     /// The first CA to expire of those on which the certificates of the listener and its clients depend.
     pub fn ca_expiry(&self) -> Option<CaExpiry> {
-        self.served.load().ca_expiry.clone()
+        let served = self.served.load();
+        let used = served
+            .verifier
+            .as_ref()
+            .and_then(|verifier| verifier.used_expiry());
+        used.into_iter().chain(served.ca_expiry.clone()).min()
     }
 
     /// Whether a client certificate is required.
@@ -295,6 +302,7 @@ fn served(
         .with_protocol_versions(&versions(options)?)
         .map_err(|reason| error("ssl.enabled.protocols", reason))?;
     let mut note = missing_authority(trusted, keys);
+    let mut verifier = None;
     let builder = match options.ssl_client_auth {
         ClientAuth::None => builder.with_no_client_auth(),
         ClientAuth::Requested | ClientAuth::Required => {
@@ -308,7 +316,9 @@ fn served(
                 (ListenerUsers::PossibleBrokers, Some(reason)) => note = Some(reason),
                 _ => {}
             }
-            builder.with_client_cert_verifier(Arc::new(believed))
+            let believed = Arc::new(believed);
+            verifier = Some(Arc::clone(&believed));
+            builder.with_client_cert_verifier(believed)
         }
     };
     let trust_store = (options.ssl_client_auth != ClientAuth::None)
@@ -324,6 +334,7 @@ fn served(
         .min();
     Ok(Served {
         ca_expiry,
+        verifier,
         trust_store: trust_store.transpose()?,
         config: Arc::new(builder.with_cert_resolver(Arc::clone(keys) as _)),
         as_client: keys.as_client(),

@@ -53,7 +53,7 @@ metric_table! {
     CLIENT_STATE: Gauge "dohle_client_state_ratio" ["state", "user", "client_id", "name", "host"] "The part of a limit that one application holds. Reported for at most seven applications per state, while nine tenths of the limit are in use";
     PARTITION_CAPACITY: Gauge "dohle_partition_capacity_bytes" [] "The memory that this node has for replicas and metadata (see memory.partitions.bytes)";
     PARTITION_CAPACITY_USED: Gauge "dohle_partition_capacity_used_bytes" [] "The part of the partition capacity that existing topics use";
-    CERTIFICATE_ENDS: Gauge "dohle_certificate_end_time_seconds" ["listener"] "Expiration time of a listener's certificate, or of a CA on which its connections depend if that is earlier, as a Unix timestamp. The listener ensemble stands for peer connections";
+    CERTIFICATE_ENDS: Gauge "dohle_certificate_end_time_seconds" ["listener"] "Expiration time of a listener's certificate, or of a CA on which its connections depend if that is earlier, as a Unix timestamp. The listener ensemble stands for peer connections, and outgoing for connections to other systems";
     OAUTH_KEYS_CURRENT: Gauge "dohle_oauth_keys_current" ["listener"] "1 if the listener has keys to verify OAUTHBEARER tokens, and its last attempt to load them succeeded";
     READY: Gauge "dohle_ready" [] "1 if the node is fully able to serve clients, so that /health/ready returns 200";
     TASK_RESTARTS: Counter "dohle_task_restarts_total" ["task"] "Restarts of a background task after an internal error. Each is a bug, and the log has its cause";

@@ -71,6 +71,7 @@ struct Sides {
     own: CertificateDer<'static>,
     authorities: Arc<[TrustedCa]>,
     ca_expiry: Option<CaExpiry>,
+    trust: Arc<Trust>,
     /// Why peers would reject this node.
     rejection_reason: Option<String>,
 }
@@ -128,7 +129,9 @@ impl Tls {
 
     /// The first CA to expire of those on which the certificates of this node and its peers depend.
     pub fn ca_expiry(&self) -> Option<CaExpiry> {
-        self.0.sides.lock().ca_expiry.clone()
+        let sides = self.0.sides.lock();
+        let used = sides.trust.used_expiry();
+        used.into_iter().chain(sides.ca_expiry.clone()).min()
     }
 
     /// The CAs that this node has loaded.
@@ -281,6 +284,7 @@ impl Sides {
             own: first.clone(),
             authorities: trust.authorities(&identity.cert).into(),
             ca_expiry: trust.ca_expiry(&identity.cert),
+            trust: Arc::clone(trust),
             rejection_reason,
         })
     }

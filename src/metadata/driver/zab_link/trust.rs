@@ -8,7 +8,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use dohle_security::certificate::CaExpiry;
-use dohle_security::certification_path::{CertificateRejection, Trusted};
+use dohle_security::certification_path::{CertificateRejection, Trusted, first_used_expiry};
 use dohle_security::{certificate, names};
 
 #[derive(Debug)]
@@ -51,6 +51,10 @@ impl Trust {
         let of_own = certificate::first_ca_expiry(own, &self.1);
         let of_peers = certificate::next_trusted_expiry(&self.1, seconds(UnixTime::now()));
         of_own.into_iter().chain(of_peers).min()
+    }
+
+    pub(super) fn used_expiry(&self) -> Option<CaExpiry> {
+        first_used_expiry(&self.0)
     }
 
     /// Why peers would reject this chain, either when this node dials them or when they dial it at `host`.
