@@ -55,6 +55,46 @@ fn a_second_process_with_a_running_brokers_id_exits() {
 }
 
 #[test]
+fn explain_reports_a_shared_address_in_a_cluster_of_two() {
+    let (voters, shared) = (voters::<1>(), free_address());
+    let options = |id: i32| {
+        let own = free_address();
+        format!(
+            "{voters} node.id={id} listeners=PLAINTEXT://{own},OUT://127.0.0.1:0 \
+             advertised.listeners=PLAINTEXT://{own},OUT://{} \
+             listener.security.protocol.map=PLAINTEXT:PLAINTEXT,OUT:PLAINTEXT",
+            shared.replace("127.0.0.1", "copied.invalid")
+        )
+    };
+    let first = BrokerProcess::start(&options(1));
+    let _second = BrokerProcess::start(&options(2));
+    await_output(
+        &first,
+        "explain",
+        "brokers 1 and 2 advertise the same address: OUT://",
+    );
+}
+
+#[test]
+fn explain_reports_missing_oauth_keys_through_another_listener() {
+    // The provider accepts connections, and never responds.
+    let provider = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (own, url) = (free_address(), provider.local_addr().unwrap());
+    let mut broker = BrokerProcess::spawn(&format!(
+        "node.id=1 listeners=PLAINTEXT://{own},SASL_PLAINTEXT://{} sasl.enabled.mechanisms=OAUTHBEARER \
+         sasl.oauthbearer.jwks.endpoint.url=http://{url}/keys sasl.oauthbearer.expected.audience=kafka \
+         sasl.oauthbearer.allow.unverified.issuer=true",
+        free_address()
+    ));
+    broker.kafka = own;
+    await_output(
+        &broker,
+        "explain",
+        "broker 1 is waiting for OAuth keys on listener SASL_PLAINTEXT",
+    );
+}
+
+#[test]
 fn a_broker_without_the_others_retention_keeps_their_records() {
     let common = format!("{} log.retention.check.interval.ms=100", voters::<1>());
     let first = BrokerProcess::start(&format!("{common} log.retention.ms=-1"));

@@ -55,7 +55,7 @@ impl RunningNode {
                 format!("cannot establish a connection to broker {id}: {error}"),
                 "the broker is active in the cluster, and its address accepts TCP connections",
                 format!(
-                    "compare the listener's certificate, security options and advertised address on broker {id} with the client's options. Its /health/ready shows whether it is waiting for OAuth keys"
+                    "compare the listener's certificate, security options and advertised address on broker {id} with the client's options. `dohle explain` through another listener shows whether it is waiting for OAuth keys"
                 ),
             ),
         };

@@ -305,6 +305,14 @@ fn authority(security: &ListenerSecurity) -> Option<&Authority> {
     bearers.filter(|bearers| !bearers.is_unsecured())
 }
 
+/// The listeners that accept signed OAUTHBEARER tokens, but have no key to verify them.
+pub(crate) fn listeners_without_keys(listeners: &Secured) -> Vec<String> {
+    let lacking = listeners
+        .iter()
+        .filter(|(_, security)| authority(security).is_some_and(|issuer| !issuer.has_key()));
+    lacking.map(|(name, _)| name.clone()).collect()
+}
+
 /// Keeps a starting broker unready until its JWKS endpoints have responded, so that a rolling restart stops during a provider's outage.
 /// A listener that is added later does not count, because all brokers could become unready at once.
 pub(crate) fn wait_for_first_keys(

@@ -86,7 +86,7 @@ pub(crate) fn list(
         Arc::new(Strays),
         Arc::new(Task("registration", registration::keep)),
         Arc::new(Task("capacity-reports", crate::capacity::keep_reported)),
-        Arc::new(Vetting::default()),
+        Arc::new(Vetting::new(listeners.secured())),
         Arc::new(Balancer),
         Arc::new(DeclarationGuard),
         Arc::new(OptionDrift::new(Arc::clone(&listeners))),

@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::registration::is_broker;
+use crate::security::listeners_without_keys;
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::{Samples, table};
 use dohle_base::types::NodeId;
@@ -16,9 +19,10 @@ use dohle_controller::vetting::Objection;
 use dohle_controller::vetting::retention::RetentionOptions;
 use dohle_controller::{MetadataDelta, MetadataImage};
 use dohle_explain::suspects::Slip;
-use dohle_explain::{Finding, span};
+use dohle_explain::{Finding, listed, span};
 use dohle_host::monotonic_clock;
 use dohle_metadata_driver::zab_peer::MetadataHandle;
+use dohle_net::listener_security::Secured;
 use dohle_node::hooks::Hooks;
 use dohle_node::peer_requests::{PeerRequest, QueryHandler, Sender};
 use dohle_node::{Node, reachability};
@@ -61,13 +65,23 @@ pub(crate) async fn wait_for_proof(node: &Node) {
 
 #[derive(Default)]
 pub(crate) struct Vetting {
+    listeners: Arc<ArcSwap<Secured>>,
     brokers_changed: Arc<Notify>,
     topics_changed: Arc<Notify>,
 }
 
+impl Vetting {
+    pub(crate) fn new(listeners: &Arc<ArcSwap<Secured>>) -> Self {
+        Self {
+            listeners: Arc::clone(listeners),
+            ..Self::default()
+        }
+    }
+}
+
 impl Service for Vetting {
     fn hooks(&self, _config: &BrokerConfig, hooks: &mut Hooks) {
-        hooks.on_query(SlipQuery);
+        hooks.on_query(Slips(Arc::clone(&self.listeners)));
     }
 
     fn on_metadata(&self, _node: &Node, _image: &Arc<MetadataImage>, delta: &MetadataDelta) {
@@ -176,20 +190,76 @@ impl PeerRequest for SlipQuery {
     }
 }
 
-impl QueryHandler for SlipQuery {
-    type Request = Self;
+struct Slips(Arc<ArcSwap<Secured>>);
 
-    async fn respond(&self, node: &Node, sender: &dyn Sender, _: Self) -> Option<Vec<Slip>> {
+impl QueryHandler for Slips {
+    type Request = SlipQuery;
+
+    async fn respond(&self, node: &Node, sender: &dyn Sender, _: SlipQuery) -> Option<Vec<Slip>> {
         if !sender.may(Operation::Describe, ResourceType::Cluster, CLUSTER) {
             return None;
         }
         let mut slips = duplicate_processes(node);
-        slips.extend(suspect_brokers(&node.metadata()));
+        let image = node.metadata();
+        slips.extend(suspect_brokers(&image));
+        slips.extend(shared_addresses(&image, sender.listener()));
+        for listener in listeners_without_keys(&self.0.load()) {
+            slips.push(missing_token_keys(node.id, &listener));
+        }
         let may_see_options =
             sender.may(Operation::DescribeConfigs, ResourceType::Cluster, CLUSTER);
         slips.retain(|slip| may_see_options || !slip.shows_options);
         Some(slips)
     }
+}
+
+fn missing_token_keys(id: NodeId, listener: &str) -> Slip {
+    let finding = Finding {
+        cause: format!("broker {id} is waiting for OAuth keys on listener {listener}"),
+        evidence: vec!["no client can log in to this listener with a token".to_owned()],
+        next: format!(
+            "check the identity provider and sasl.oauthbearer.jwks.endpoint.url; the log of broker {id} has the error. The broker retries, and needs no restart"
+        ),
+    };
+    Slip::new(id.0, finding)
+}
+
+/// The addresses that several active brokers advertise, unless the vetting has objected, which it does only if enough other brokers differ.
+///
+/// Brokers may share a loopback address for local tools, so that counts only on the listener `queried`.
+fn shared_addresses(image: &MetadataImage, queried: Option<&str>) -> Vec<Slip> {
+    let mut owners: BTreeMap<(&str, &str, u16), Vec<NodeId>> = BTreeMap::new();
+    for broker in image.brokers().filter(|broker| broker.is_active()) {
+        for endpoint in &broker.endpoints {
+            let address = (
+                endpoint.name.as_str(),
+                endpoint.host.as_str(),
+                endpoint.port,
+            );
+            owners.entry(address).or_default().push(broker.id);
+        }
+    }
+    let is_named = |id: &NodeId| {
+        image.lasting_objections().any(|(suspect, objection)| {
+            suspect == *id && matches!(objection, Objection::SharedAddress { .. })
+        })
+    };
+    let mut slips = Vec::new();
+    for ((listener, host, port), ids) in owners {
+        let is_loopback =
+            host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+        if ids.len() < 2 || ids.iter().any(is_named) || (is_loopback && queried != Some(listener)) {
+            continue;
+        }
+        let names = Vec::from_iter(ids.iter().map(NodeId::to_string));
+        let finding = Finding {
+            cause: format!("brokers {} advertise the same address: {listener}://{host}:{port}", listed(&names)),
+            evidence: vec!["clients of this listener cannot choose which of these brokers they reach".to_owned()],
+            next: "give each broker its own address in advertised.listeners. If the listener is only for local tools, connect to another one".to_owned(),
+        };
+        slips.extend(ids.iter().map(|id| Slip::new(id.0, finding.clone())));
+    }
+    slips
 }
 
 fn duplicate_processes(node: &Node) -> Vec<Slip> {

@@ -254,6 +254,8 @@ async fn explain(
             let findings = broker::offer_drains(&drainable(state, &found).await?, findings);
             let findings = facts::with_low_space(&client, &found, &[], findings).await;
             let findings = facts::with_clocks(&client, &found, findings).await;
+            let is_selected = |slip: &Slip| slip.node.to_string() == *id;
+            let findings = facts::with_suspects(&client, &found, &is_selected, findings).await;
             let findings = facts::with_running_nodes(&client, &found, findings).await;
             let mut findings = facts::with_stalled_disks(&client, &found, findings).await;
             findings.extend(facts::slow_replicas(&client, id.parse().ok()).await);
