@@ -8,6 +8,7 @@ mod damage;
 mod dead_letters;
 mod declared_access;
 mod disk;
+mod gaps;
 mod group;
 mod internal_topics;
 mod legacy_clients;
@@ -21,6 +22,7 @@ mod retention_hold;
 mod running;
 pub mod services;
 mod slow_replicas;
+mod slow_settings;
 mod snapshot;
 mod stalled_disk;
 mod storage;
@@ -41,6 +43,7 @@ pub use dead_letters::dead_letters;
 pub use declared_access::differing_declarations;
 pub use disk::disk_summary;
 pub use disk::{disks, probe_disks, probe_troubled_disks, troubled_disks};
+pub use gaps::with_gaps;
 pub use group::{LOOK_FOR, any_group, group, log_starts, with_offset_errors};
 pub use internal_topics::missing_replicas;
 pub use legacy_clients::{legacy_clients, legacy_clients_on};
@@ -53,6 +56,7 @@ pub use retention::retention;
 pub use retention_hold::{expiries, is_retention_held, with_retention_hold};
 pub use running::with_running_nodes;
 pub use slow_replicas::{slow_replicas, slow_replicas_in};
+pub use slow_settings::check_slow_settings;
 pub use snapshot::{GroupSnapshot, Snapshot, snapshot};
 pub use stalled_disk::with_stalled_disks;
 pub use storage::with_storage;
@@ -75,8 +79,11 @@ pub async fn soon<T>(
     request: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<T, ClientError> {
     let response = tokio::time::timeout(RESPONSE_TIMEOUT, request).await;
-    response
-        .map_err(|_| ClientError::Other("timed out waiting for a broker to respond".to_owned()))?
+    response.map_err(|_| timed_out())?
+}
+
+fn timed_out() -> ClientError {
+    ClientError::Other("timed out waiting for a broker to respond".to_owned())
 }
 
 fn failed_probe(broker: i32, error: &ClientError) -> FailedProbe {
@@ -112,12 +119,13 @@ fn query_json(
         let mut request =
             DescribeClusterRequest::default().with_unknown_tagged_field(tag, Bytes::from(body));
         request.unknown_tagged_fields.extend(client.user_field());
-        let response = soon(client.call(to, &request)).await?;
+        let response = soon(client.call(to, &request)).await;
+        let response = response.inspect_err(|error| gaps::record(&gaps::target(to), error))?;
         Ok(response.unknown_tagged_fields.get(&tag).cloned())
     })
 }
 
-/// Like `send_query`, for a query without parameters. Also `None` if the broker does not respond.
+/// Like `send_query`, for a query without parameters. Also `None` if the broker does not respond; `with_gaps` returns the error.
 pub async fn query_report<T: DeserializeOwned>(client: &Client, to: To, tag: i32) -> Option<T> {
     send_query(client, to, tag, Vec::new()).await.ok()?
 }

@@ -3,6 +3,7 @@
 use super::Finding;
 use crate::diagnostics::{Health, Stages};
 use crate::replication_limits::OTHER_CAUSES;
+use crate::slow_settings::{SLOW_APPENDS, SLOW_FLUSHES, SLOW_FOLLOWERS};
 
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct BrokerFacts {
@@ -154,18 +155,10 @@ fn slow(id: i32, stages: &Stages) -> Option<Finding> {
         (
             each(stages.local_ms),
             "validating records and appending them to the log",
-            "check whether the broker is short of CPU (process_cpu_seconds_total) or its file system is delaying writes; a topic's compression.type also adds work if it differs from the producer's",
+            SLOW_APPENDS,
         ),
-        (
-            disk,
-            "waiting for disk flushes",
-            "use a faster disk for log.dirs, or list several disks there to spread the load; first check that no low flush.messages or flush.ms forces extra flushes",
-        ),
-        (
-            remote - disk,
-            "waiting for slow replicas",
-            "check the followers' disks and network; with replication.transport=bucket, a wait of one upload interval (250 ms by default) is normal. A raised replica.fetch.min.bytes or a low replica.fetch.max.bytes on the followers has the same effect",
-        ),
+        (disk, "waiting for disk flushes", SLOW_FLUSHES),
+        (remote - disk, "waiting for slow replicas", SLOW_FOLLOWERS),
         (
             each(stages.queue_ms),
             "waiting behind earlier responses on the same connection",

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Finding;
 use crate::partition::brokers;
+use crate::slow_settings::SLOW_REPLICA;
 use dohle_base::cold::ColdSort;
 
 /// The tagged field: a topic name or nothing in a request, a `Report` in the response.
@@ -124,9 +125,7 @@ pub fn explain(reports: &BTreeMap<i32, Report>, is_subject: impl Fn(i32) -> bool
                 "with quorum.acks, writes do not wait for this broker unless another replica fails"
                     .to_owned(),
             ],
-        next: format!(
-            "check the disks of broker {id}, and its network connections to the other brokers. A raised replica.fetch.min.bytes or a low replica.fetch.max.bytes on it has the same effect"
-        ),
+        next: format!("check the disks of broker {id}, {SLOW_REPLICA}"),
     }));
     findings.extend(obstacles.into_iter().map(|reason| Finding {
         cause: format!("quorum.acks has no effect on some topics, because {reason}"),

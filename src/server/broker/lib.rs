@@ -53,6 +53,7 @@ mod storage;
 mod stored_metadata;
 pub mod supervisor;
 pub mod temporary_dirs;
+mod user_access;
 mod value_files;
 mod vetting;
 mod voters;

@@ -68,6 +68,7 @@ impl Service for OptionDrift {
     fn hooks(&self, _config: &BrokerConfig, hooks: &mut Hooks) {
         hooks.on_query(self.clone());
         hooks.on_query(crate::running_nodes::RunningNodes);
+        hooks.on_query(crate::user_access::UserAccess);
     }
 
     fn start(&self, context: &Context) -> io::Result<Stop> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::BoxFuture;
 
+use super::gaps::recorded;
 use super::query_diagnostics;
 use crate::{Client, ClientError, To};
 use dohle_base::cold::join_all;
@@ -96,7 +97,10 @@ pub async fn drainable(client: &Client, brokers: &[BrokerFacts]) -> Vec<i32> {
     if absent.is_empty() {
         return absent;
     }
-    let Ok(metadata) = super::soon(client.metadata(None, false)).await else {
+    let Some(metadata) = recorded(
+        "the metadata",
+        super::soon(client.metadata(None, false)).await,
+    ) else {
         return Vec::new();
     };
     let mut drainable = absent.clone();

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::BoxFuture;
 
+use super::gaps::recorded;
 use super::{options, partitions, soon, topic_configs};
 use crate::configs::BROKER;
 use crate::{Client, To};
@@ -24,9 +25,8 @@ pub fn dead_letters<'a>(
     group: &'a GroupFacts,
 ) -> BoxFuture<'a, Option<DeadLetterFacts>> {
     Box::pin(async move {
-        let of_group = soon(options(client, To::Any, GROUP, &group.group))
-            .await
-            .ok()?;
+        let of_group = soon(options(client, To::Any, GROUP, &group.group)).await;
+        let of_group = recorded("the group's options", of_group)?;
         let topic = of_group.get(TOPIC_NAME).filter(|name| !name.is_empty())?;
         let of_broker = broker_options(client).await.unwrap_or_default();
         Some(DeadLetterFacts {
@@ -45,23 +45,26 @@ fn flag(options: &Options, name: &str) -> Option<bool> {
 }
 
 async fn broker_options(client: &Client) -> Option<Options> {
-    let id = client.live_brokers().await.ok()?.first()?.node_id.0;
+    let id = recorded("the metadata", client.live_brokers().await)?
+        .first()?
+        .node_id
+        .0;
     let name = id.to_string();
-    soon(options(client, To::Broker(id), BROKER, &name))
-        .await
-        .ok()
+    let response = soon(options(client, To::Broker(id), BROKER, &name)).await;
+    recorded("the options of a broker", response)
 }
 
 async fn topic_state(client: &Client, topic: &str, group: &GroupFacts) -> Option<TopicState> {
     if let Err(error) = client.topic(topic, false).await {
-        return match error.code()? {
-            ErrorCode::UnknownTopicOrPartition => Some(TopicState::Missing),
-            ErrorCode::InvalidTopicException => Some(TopicState::InvalidName),
-            _ => None,
+        return match error.code() {
+            Some(ErrorCode::UnknownTopicOrPartition) => Some(TopicState::Missing),
+            Some(ErrorCode::InvalidTopicException) => Some(TopicState::InvalidName),
+            _ => recorded("the dead-letter topic", Err(error)),
         };
     }
-    let of_topic = topic_configs(client, topic).await.unwrap_or_default();
-    let mut partitions = partitions(client, topic).await.ok()?;
+    let of_topic =
+        recorded("the options of a topic", topic_configs(client, topic).await).unwrap_or_default();
+    let mut partitions = recorded("the dead-letter topic", partitions(client, topic).await)?;
     // The dead-letter partition is the source partition number modulo the dead-letter topic's partition count.
     let count = i32::try_from(partitions.len()).ok()?.max(1);
     let sources = group.partitions.iter();

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::BoxFuture;
 
+use super::gaps::recorded;
 use super::tiers::is_enabled;
 use super::{failed_probe, number, soon, topic_configs};
 use crate::log_position::before_now;
@@ -83,9 +84,9 @@ pub fn troubled_disks(client: &Client) -> BoxFuture<'_, Disks> {
 /// Like `troubled_disks`, but also returns the brokers that could not be queried.
 pub fn probe_troubled_disks(client: &Client) -> BoxFuture<'_, (Disks, Vec<FailedProbe>)> {
     Box::pin(async move {
-        let (dirs, failed) = dirs(client, false).await.unwrap_or_default();
+        let (dirs, failed) = recorded("the disks", dirs(client, false).await).unwrap_or_default();
         let found = match dirs.iter().any(DirFacts::is_full) {
-            true => disks(client).await.unwrap_or((dirs, BTreeMap::new())),
+            true => recorded("the disks", disks(client).await).unwrap_or((dirs, BTreeMap::new())),
             false => (dirs, BTreeMap::new()),
         };
         (found, failed_probes(&failed))
@@ -115,8 +116,7 @@ pub fn probe_disks(
             .collect();
         let mut topics = BTreeMap::new();
         for name in largest {
-            // Skip topics that were deleted in the meantime.
-            if let Ok(facts) = topic(client, &name).await {
+            if let Some(facts) = recorded("the retention of a topic", topic(client, &name).await) {
                 topics.insert(name, facts);
             }
         }
@@ -130,7 +130,8 @@ pub async fn disk_summary(client: &Client, dirs: &[DirFacts]) -> String {
     for usage in super::services::disk_usage(client, dirs).await {
         summary += &format!("\n  {usage}");
     }
-    for broker in soon(client.live_brokers()).await.unwrap_or_default() {
+    let brokers = recorded("the metadata", soon(client.live_brokers()).await);
+    for broker in brokers.unwrap_or_default() {
         let id = broker.node_id.0;
         if dirs.iter().all(|dir| dir.broker != id) {
             summary += &format!("\n  broker {id} did not respond, so its disk usage is unknown");

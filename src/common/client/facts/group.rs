@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
+use super::gaps::recorded;
 use super::partition::probe_leaders;
 use super::{client_reports, query_diagnostics};
 use crate::log_position::before_now;
@@ -91,13 +92,10 @@ pub fn log_starts<'a>(
         .map(|state| state.partition.clone())
         .collect();
     Box::pin(async move {
-        let leaders = client
-            .leaders_of(partitions.iter())
-            .await
-            .unwrap_or_default();
-        offsets(client, &leaders, When::Start, false)
-            .await
-            .unwrap_or_default()
+        let leaders = client.leaders_of(partitions.iter()).await;
+        let leaders = recorded("the metadata", leaders).unwrap_or_default();
+        let starts = offsets(client, &leaders, When::Start, false).await;
+        recorded("the log start offsets", starts).unwrap_or_default()
     })
 }
 
@@ -116,7 +114,8 @@ pub fn with_offset_errors<'a>(
         if unknown.is_empty() {
             return findings;
         }
-        let leaders = client.leaders_of(unknown.iter()).await.unwrap_or_default();
+        let leaders = client.leaders_of(unknown.iter()).await;
+        let leaders = recorded("the metadata", leaders).unwrap_or_default();
         let (mut errors, failed) = probe_leaders(client, &leaders).await;
         for (partition, leader) in leaders {
             if let Some(probe) = failed.iter().find(|probe| probe.broker == leader) {
@@ -288,7 +287,8 @@ async fn holders(
     if held.is_empty() {
         return holders;
     }
-    let producers = client.producers(&held, None).await.unwrap_or_default();
+    let producers =
+        recorded("the producers", client.producers(&held, None).await).unwrap_or_default();
     let first = producers.into_iter().filter_map(|(partition, states)| {
         let open = states
             .into_iter()
@@ -301,7 +301,8 @@ async fn holders(
     let request = ListTransactionsRequest::default()
         .with_duration_filter(-1)
         .with_producer_id_filters(ids.collect());
-    let named = client.transactions(&request).await.unwrap_or_default();
+    let named =
+        recorded("the transactions", client.transactions(&request).await).unwrap_or_default();
     let named = named.into_iter();
     let names: BTreeMap<i64, String> = named
         .map(|(_, state)| (state.producer_id.0, state.transactional_id.to_string()))

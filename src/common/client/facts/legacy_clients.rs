@@ -1,5 +1,6 @@
 //! Asks the brokers which clients use request versions that Apache Kafka 4.0 removed.
 
+use super::gaps::recorded;
 use super::query_report;
 use crate::{Client, To};
 use dohle_base::cold::join_all;
@@ -9,7 +10,7 @@ use dohle_explain::legacy_clients::{TAG, Usage, explain};
 
 /// The finding for all clients, or for one client id.
 pub async fn legacy_clients(client: &Client, client_id: Option<&str>) -> Option<Finding> {
-    let brokers = client.live_brokers().await.ok()?;
+    let brokers = recorded("the metadata", client.live_brokers().await)?;
     let ids = brokers.iter().map(|broker| broker.node_id.0).collect();
     let mut usages = query_brokers(client, ids).await;
     usages.retain(|usage| client_id.is_none_or(|id| id == usage.client_id));

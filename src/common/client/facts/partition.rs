@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::time::timeout;
 
+use super::gaps::{in_time, recorded};
 use super::running::connection_error;
 use super::{failed_probe, number, send_query, soon, topic_configs};
 use crate::{Client, ClientError, Refusal, To, When};
@@ -132,7 +132,12 @@ async fn probe_leader(
 async fn query_reasons(client: &Client, brokers: BTreeSet<i32>, topic: &str) -> Reasons {
     let queries = brokers.into_iter().map(|id| async move {
         let query = send_query::<Vec<RefusingLeader>>(client, To::Broker(id), TAG, topic.into());
-        Some((id, timeout(REASONS_TIMEOUT, query).await.ok()?.ok()??))
+        Some((
+            id,
+            in_time(To::Broker(id), REASONS_TIMEOUT, query)
+                .await?
+                .ok()??,
+        ))
     });
     let mut reasons = Reasons::new();
     for (id, leaders) in join_all(queries).await.into_iter().flatten() {
@@ -159,7 +164,11 @@ async fn of_topics(client: &Client, topics: &[&str]) -> Result<Vec<PartitionFact
     let alive: Vec<i32> = brokers.iter().map(|broker| broker.node_id.0).collect();
     let mut facts = Vec::new();
     for topic in client.describe_topics(topics).await? {
-        let configs = topic_configs(client, &topic.name).await.unwrap_or_default();
+        let configs = recorded(
+            "the options of a topic",
+            topic_configs(client, &topic.name).await,
+        )
+        .unwrap_or_default();
         let min_in_sync = usize::try_from(number(&configs, "min.insync.replicas", 1));
         facts.extend(topic.partitions.iter().map(|metadata| {
             PartitionFacts {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join};
 use tokio::time::timeout;
 
+use super::gaps::{in_time, recorded};
 use super::{options, query_report, soon, troubled};
 use crate::configs::{BROKER, TOPIC};
 use crate::{Client, To};
@@ -33,7 +34,9 @@ pub fn with_replication_limits<'a>(
             Some(partitions) => replication_limits::lagging_replicas(partitions),
             None => {
                 let found = soon(troubled(client, MAX_TOPICS)).await;
-                replication_limits::lagging_replicas(&found.unwrap_or_default())
+                replication_limits::lagging_replicas(
+                    &recorded("the lagging partitions", found).unwrap_or_default(),
+                )
             }
         };
         replicas.retain(|replica| findings.iter().any(|known| replica.is_subject_of(known)));
@@ -72,12 +75,13 @@ async fn settings(client: &Client, replicas: &[LaggingReplica]) -> Settings {
 /// Also returns whether the broker pauses copies.
 async fn of_broker(client: &Client, id: i32) -> (i32, Options, bool) {
     let (to, name) = (To::Broker(id), id.to_string());
-    let dirs = timeout(
+    let dirs = in_time(
+        to,
         OPTIONS_TIMEOUT,
         query_report::<Vec<LowSpace>>(client, to, TAG),
     );
     let (options, dirs) = join(read_options(client, to, BROKER, &name), dirs).await;
-    let dirs = dirs.ok().flatten().unwrap_or_default();
+    let dirs = dirs.flatten().unwrap_or_default();
     (id, options, dirs.iter().any(|dir| dir.pauses_copies))
 }
 

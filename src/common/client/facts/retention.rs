@@ -4,6 +4,7 @@ use futures_util::future::BoxFuture;
 
 use jiff::Timestamp;
 
+use super::gaps::recorded;
 use super::tiers::is_enabled;
 use super::{number, topic_configs};
 use crate::{Client, ClientError, FoundOffset, Position, Refusal, When, missing_timestamps};
@@ -12,6 +13,11 @@ use dohle_base::types::TopicPartition;
 use dohle_explain::retention::{PartitionFacts, RetentionFacts};
 
 const WEEK_MS: i64 = 604_800_000;
+
+fn offset(found: Result<FoundOffset, Refusal>) -> Option<i64> {
+    let found = found.map_err(|refusal| refusal.about("offset"));
+    Some(recorded("the offsets of a partition", found)?.offset)
+}
 
 pub fn retention<'a>(
     client: &'a Client,
@@ -39,15 +45,10 @@ pub fn retention<'a>(
                 }
             }
         }
-        let mut newest = client
-            .offsets(&leaders, When::Newest, false)
-            .await
-            .unwrap_or_default();
+        let newest = client.offsets(&leaders, When::Newest, false).await;
+        let mut newest = recorded("the newest records", newest).unwrap_or_default();
         let partitions = starts.into_iter().filter_map(|(partition, start)| {
-            let (start, end) = (
-                start.ok()?.offset,
-                ends.get(&partition)?.as_ref().ok()?.offset,
-            );
+            let (start, end) = (offset(start)?, offset(ends.get(&partition)?.clone())?);
             let found = |found: Option<Result<FoundOffset, Refusal>>| {
                 let found = found?.ok().filter(|found| found.offset >= 0)?;
                 Some((found.offset, found.timestamp))

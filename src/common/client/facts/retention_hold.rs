@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 
+use super::gaps::recorded;
 use super::tier_usages;
 use crate::configs::{BROKER, TOPIC, is_topic_default};
 use crate::{Client, ClientError, Position, Refusal, To, When, missing_timestamps};
@@ -102,6 +103,7 @@ pub async fn is_retention_held(client: &Client) -> Result<bool, ClientError> {
 /// Adds the hold to the findings, if the user may see it.
 pub async fn with_retention_hold(client: &Client, mut findings: Vec<Finding>) -> Vec<Finding> {
     let is_held = super::soon(is_retention_held(client)).await;
+    let is_held = recorded("the retention hold", is_held);
     findings.extend(is_held.unwrap_or(false).then(finding));
     findings
 }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::time::timeout;
 
+use super::gaps::{in_time, recorded};
 use super::send_query;
 use crate::{Client, To};
 use dohle_base::cold::{CollectMap, join_all};
@@ -49,13 +49,16 @@ pub fn slow_replicas_in<'a>(
 /// Omits brokers that run Apache Kafka or an earlier dohle release.
 async fn reports(client: &Client, topic: &str) -> BTreeMap<i32, Report> {
     let request = DescribeClusterRequest::default();
-    let Ok(Ok(cluster)) = timeout(RESPONSE_TIMEOUT, client.call(To::Any, &request)).await else {
+    let response = in_time(To::Any, RESPONSE_TIMEOUT, client.call(To::Any, &request)).await;
+    let Some(cluster) = response.and_then(|response| recorded("the cluster", response)) else {
         return BTreeMap::new();
     };
     let queries = cluster.brokers.into_iter().map(|broker| async move {
         let id = broker.broker_id.0;
         let query = send_query::<Report>(client, To::Broker(id), TAG, topic.into());
-        let mut report = timeout(RESPONSE_TIMEOUT, query).await.ok()?.ok()??;
+        let mut report = in_time(To::Broker(id), RESPONSE_TIMEOUT, query)
+            .await?
+            .ok()??;
         // A broker of an earlier release ignores the user on whose behalf the query is sent.
         report.hide_topics(&|topic| client.user_may_describe(topic));
         Some((id, report))

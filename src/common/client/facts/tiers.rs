@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::{BoxFuture, join_all};
 use serde::de::DeserializeOwned;
 
+use super::gaps::recorded;
 use super::{send_query, soon, topic_configs};
 use crate::{Client, To};
 use dohle_explain::disk::DirFacts;
@@ -38,7 +39,7 @@ pub async fn query_brokers<T: DeserializeOwned>(
 }
 
 pub async fn query_all<T: DeserializeOwned>(client: &Client, query: &Query) -> Vec<T> {
-    let brokers = soon(client.live_brokers()).await.unwrap_or_default();
+    let brokers = recorded("the metadata", soon(client.live_brokers()).await).unwrap_or_default();
     let mut requests = Vec::new();
     for broker in brokers {
         requests.push(query_broker::<T>(
@@ -80,7 +81,8 @@ pub async fn offloading_topics(client: &Client, dirs: &[DirFacts]) -> BTreeSet<S
     }
     let mut offloading = BTreeSet::new();
     for name in largest {
-        let configs = topic_configs(client, &name).await.unwrap_or_default();
+        let configs = recorded("the options of a topic", topic_configs(client, &name).await)
+            .unwrap_or_default();
         if is_enabled(&configs, "remote.storage.enable")
             && !is_enabled(&configs, "remote.log.copy.disable")
         {

@@ -5,6 +5,7 @@
 //! removed before the analysis: by the brokers for a query, and here for the metadata and the responses of the Kafka protocol.
 
 use std::collections::BTreeMap;
+use std::pin::Pin;
 
 use axum::Extension;
 use axum::extract::{Path, State};
@@ -230,7 +231,27 @@ fn may_see(viewer: &Viewer, subject: &Subject) -> bool {
     }
 }
 
+/// The findings, qualified by what could not be checked.
 async fn explain(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    words: &[String],
+) -> Result<Answer, PageError> {
+    let client = viewer.client()?;
+    let diagnosis: Pin<Box<dyn Future<Output = Result<Answer, PageError>> + Send + '_>> =
+        Box::pin(diagnose(state, viewer, words));
+    let (answer, mut gaps) = facts::with_gaps(&client, diagnosis).await;
+    let mut answer = answer?;
+    facts::check_slow_settings(&client, &mut answer.findings).await;
+    // The errors can name internal addresses.
+    if !viewer.may_describe_cluster() {
+        gaps.failed.clear();
+    }
+    gaps.add_to(&mut answer);
+    Ok(answer)
+}
+
+async fn diagnose(
     state: &ConsoleState,
     viewer: &Viewer,
     words: &[String],

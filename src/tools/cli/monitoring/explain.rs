@@ -142,7 +142,7 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
             Ok(Answer::of(findings, retention::healthy_summary(&topic)))
         }),
         ExplainTarget::Client { client } => one_client(&client, context),
-        ExplainTarget::Clients { topic, all } => context.cluster.run(async |client| {
+        ExplainTarget::Clients { topic, all } => diagnose(context, async |client| {
             let mut found = clients(client).await?;
             for one in &mut found {
                 let is_throttled = one.throttled_percent > 0;
@@ -202,9 +202,9 @@ fn disks(context: &ExplainContext<'_>) -> Result<(), String> {
 }
 
 fn memory_use(context: &ExplainContext<'_>) -> Result<(), String> {
-    let (reports, findings) = context
-        .cluster
-        .run(async |client| Ok(facts::memory(client, &|_, _| true).await?))?;
+    let (reports, findings) = diagnose(context, async |client| {
+        Ok(facts::memory(client, &|_, _| true).await?)
+    })?;
     for report in &reports {
         if context.output.json {
             println_line(&json!(report).to_string());
@@ -261,7 +261,7 @@ pub(crate) async fn whole_cluster(client: &Client) -> Result<Answer, Failure> {
             .findings()
             .await,
     );
-    for probe in failed.iter().filter(|_| findings.is_empty()) {
+    for probe in &failed {
         print_warning(&probe.unchecked_disks());
     }
     let answer = Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned());
@@ -307,8 +307,27 @@ fn report(
     context: &ExplainContext<'_>,
     explain: impl AsyncFnOnce(&Client) -> Result<Answer, Failure>,
 ) -> Result<(), String> {
-    print(&context.cluster.run(explain)?, context.output);
+    let answer = diagnose(context, async |client| {
+        let mut answer = explain(client).await?;
+        facts::check_slow_settings(client, &mut answer.findings).await;
+        Ok(answer)
+    })?;
+    print(&answer, context.output);
     Ok(())
+}
+
+/// Runs the command, and warns about what it could not check.
+fn diagnose<T>(
+    context: &ExplainContext<'_>,
+    command: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
+) -> Result<T, String> {
+    context.cluster.run(async |client| {
+        let (outcome, gaps) = facts::with_gaps(client, Box::pin(command(client))).await;
+        for line in gaps.lines() {
+            print_warning(&line);
+        }
+        outcome
+    })
 }
 
 async fn clients(client: &Client) -> Result<Vec<ClientActivity>, Failure> {
@@ -322,7 +341,7 @@ async fn clients(client: &Client) -> Result<Vec<ClientActivity>, Failure> {
 }
 
 fn one_client(name: &str, context: &ExplainContext<'_>) -> Result<(), String> {
-    context.cluster.run(async |client| {
+    diagnose(context, async |client| {
         let mut found = clients(client).await?;
         found.retain(|activity| activity.client_id == name);
         let mut findings = client::explain(name, &found);
