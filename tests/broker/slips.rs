@@ -57,17 +57,17 @@ fn a_second_process_with_a_running_brokers_id_exits() {
 #[test]
 fn explain_reports_a_shared_address_in_a_cluster_of_two() {
     let (voters, shared) = (voters::<1>(), free_address());
-    let options = |id: i32| {
+    let options = |id: i32, bound: &str| {
         let own = free_address();
         format!(
-            "{voters} node.id={id} listeners=PLAINTEXT://{own},OUT://127.0.0.1:0 \
-             advertised.listeners=PLAINTEXT://{own},OUT://{} \
-             listener.security.protocol.map=PLAINTEXT:PLAINTEXT,OUT:PLAINTEXT",
-            shared.replace("127.0.0.1", "copied.invalid")
+            "{voters} node.id={id} listeners=PLAINTEXT://{own},OUT://{bound} \
+             advertised.listeners=PLAINTEXT://{own},OUT://{shared} \
+             listener.security.protocol.map=PLAINTEXT:PLAINTEXT,OUT:PLAINTEXT"
         )
     };
-    let first = BrokerProcess::start(&options(1));
-    let _second = BrokerProcess::start(&options(2));
+    let mut first = BrokerProcess::start(&options(1, &shared));
+    let _second = BrokerProcess::start(&options(2, &free_address()));
+    first.kafka.clone_from(&shared);
     await_output(
         &first,
         "explain",
