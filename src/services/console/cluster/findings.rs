@@ -275,7 +275,10 @@ async fn diagnose(
             let findings = broker::offer_drains(&drainable(state, &found).await?, findings);
             let findings = facts::with_low_space(&client, &found, &[], findings).await;
             let findings = facts::with_clocks(&client, &found, findings).await;
-            let is_selected = |slip: &Slip| slip.node.to_string() == *id;
+            let is_selected = |slip: &Slip| {
+                matches!(target, Target::Broker(id) if id == slip.node)
+                    && (!slip.shows_options || may_see(viewer, &Subject::Options))
+            };
             let findings = facts::with_suspects(&client, &found, &is_selected, findings).await;
             let findings = facts::with_running_nodes(&client, &found, findings).await;
             let mut findings = facts::with_stalled_disks(&client, &found, findings).await;
