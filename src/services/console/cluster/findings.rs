@@ -260,39 +260,7 @@ async fn diagnose(
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     match words.as_slice() {
         [] => of_whole_cluster(state, viewer).await,
-        ["broker", id] => {
-            let (mut brokers, _) = of_metadata(state, viewer).await?;
-            brokers.retain(|facts| facts.id.to_string() == *id);
-            let found = facts::query_brokers(&client, brokers).await.pop();
-            let found = found.ok_or_else(|| PageError::NotFound(format!("broker {id}")))?;
-            let damaged = facts::damage_on_brokers(&client, std::slice::from_ref(&found)).await;
-            let (findings, all_clear) =
-                (broker::explain(&found), broker::healthy_summary(found.id));
-            let findings = with_damage(viewer, damaged, findings);
-            let target = Target::Broker(found.id);
-            let found = [found];
-            let findings = facts::with_replication_limits(&client, None, findings).await;
-            let findings = broker::offer_drains(&drainable(state, &found).await?, findings);
-            let findings = facts::with_low_space(&client, &found, &[], findings).await;
-            let findings = facts::with_clocks(&client, &found, findings).await;
-            let is_selected = |slip: &Slip| {
-                matches!(target, Target::Broker(id) if id == slip.node)
-                    && (!slip.shows_options || may_see(viewer, &Subject::Options))
-            };
-            let findings = facts::with_suspects(&client, &found, &is_selected, findings).await;
-            let findings = facts::with_running_nodes(&client, &found, findings).await;
-            let mut findings = facts::with_stalled_disks(&client, &found, findings).await;
-            findings.extend(facts::slow_replicas(&client, id.parse().ok()).await);
-            let mut findings = facts::with_memory(
-                &client,
-                &found,
-                &|kind, name| viewer.may_describe_name(kind, name),
-                findings,
-            )
-            .await;
-            findings.extend(of_services(viewer, target, Vec::new()).await?);
-            Ok(Answer::of(findings, all_clear))
-        }
+        ["broker", id] => of_broker(state, viewer, id).await,
         ["disk"] => of_disks(viewer).await,
         ["retention", topic] => {
             require_topic(state, viewer, topic)?;
@@ -324,6 +292,40 @@ async fn diagnose(
             words.join(" ")
         ))),
     }
+}
+
+async fn of_broker(state: &ConsoleState, viewer: &Viewer, id: &str) -> Result<Answer, PageError> {
+    let client = viewer.client()?;
+    let (mut brokers, _) = of_metadata(state, viewer).await?;
+    brokers.retain(|facts| facts.id.to_string() == id);
+    let found = facts::query_brokers(&client, brokers).await.pop();
+    let found = found.ok_or_else(|| PageError::NotFound(format!("broker {id}")))?;
+    let damaged = facts::damage_on_brokers(&client, std::slice::from_ref(&found)).await;
+    let (findings, all_clear) = (broker::explain(&found), broker::healthy_summary(found.id));
+    let findings = with_damage(viewer, damaged, findings);
+    let target = Target::Broker(found.id);
+    let found = [found];
+    let findings = facts::with_replication_limits(&client, None, findings).await;
+    let findings = broker::offer_drains(&drainable(state, &found).await?, findings);
+    let findings = facts::with_low_space(&client, &found, &[], findings).await;
+    let findings = facts::with_clocks(&client, &found, findings).await;
+    let is_selected = |slip: &Slip| {
+        matches!(target, Target::Broker(id) if id == slip.node)
+            && (!slip.shows_options || may_see(viewer, &Subject::Options))
+    };
+    let findings = facts::with_suspects(&client, &found, &is_selected, findings).await;
+    let findings = facts::with_running_nodes(&client, &found, findings).await;
+    let mut findings = facts::with_stalled_disks(&client, &found, findings).await;
+    findings.extend(facts::slow_replicas(&client, id.parse().ok()).await);
+    let mut findings = facts::with_memory(
+        &client,
+        &found,
+        &|kind, name| viewer.may_describe_name(kind, name),
+        findings,
+    )
+    .await;
+    findings.extend(of_services(viewer, target, Vec::new()).await?);
+    Ok(Answer::of(findings, all_clear))
 }
 
 async fn of_disks(viewer: &Viewer) -> Result<Answer, PageError> {
