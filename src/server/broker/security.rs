@@ -30,6 +30,7 @@ use dohle_node::Node;
 use dohle_node::monitoring::readiness::Readiness;
 use dohle_security::certificate::{self, CaExpiry};
 use dohle_security::first_users;
+use dohle_tls::client_stores;
 
 /// How often to check whether all nodes have been upgraded.
 const RELEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,7 +76,7 @@ pub(crate) fn check_listeners(
     listeners.try_for_each(|listener| check(&listener.name))
 }
 
-fn serves_https(config: &BrokerConfig) -> bool {
+pub(crate) fn serves_https(config: &BrokerConfig) -> bool {
     let registry = crate::registry_address(config);
     let addresses = [&config.http_listen, &config.http_redpanda_listen, &registry];
     config.http_tls && addresses.iter().any(|address| !address.is_empty())
@@ -223,6 +224,7 @@ pub(crate) async fn refresh(
         remembered = Arc::downgrade(&config);
         if has_new_options
             || ensemble.is_some()
+            || client_stores::has_clients()
             || secured.iter().any(|(_, security)| has_something(security))
         {
             let (ensemble, (mut warned, mut files)) =
@@ -235,6 +237,10 @@ pub(crate) async fn refresh(
                 if let Some(tls) = &ensemble {
                     ensemble_tls::reload(tls);
                     warn_of_end(ENSEMBLE, expiry(tls), &mut warned);
+                }
+                client_stores::reload_all();
+                if let Some(expiry) = outgoing_expiry() {
+                    warn_of_end(OUTGOING, expiry, &mut warned);
                 }
                 (warned, files)
             };
@@ -297,6 +303,14 @@ impl Authorities {
 fn authority(security: &ListenerSecurity) -> Option<&Authority> {
     let bearers = security.sasl.as_ref()?.bearers.as_deref();
     bearers.filter(|bearers| !bearers.is_unsecured())
+}
+
+/// The listeners that accept signed OAUTHBEARER tokens, but have no key to verify them.
+pub(crate) fn listeners_without_keys(listeners: &Secured) -> Vec<String> {
+    let lacking = listeners
+        .iter()
+        .filter(|(_, security)| authority(security).is_some_and(|issuer| !issuer.has_key()));
+    lacking.map(|(name, _)| name.clone()).collect()
 }
 
 /// Keeps a starting broker unready until its JWKS endpoints have responded, so that a rolling restart stops during a provider's outage.
@@ -376,6 +390,8 @@ fn refresh_keys(listener: &str, bearers: &Authority, warned: &mut WarningTimes) 
 
 /// The name of the peer connections in logs and metrics.
 const ENSEMBLE: &str = "ensemble";
+/// The name of all connections to other systems in logs and metrics.
+const OUTGOING: &str = "outgoing";
 
 /// When a certificate stops being accepted.
 struct Expiry {
@@ -402,6 +418,11 @@ fn expiry(tls: &Tls) -> Expiry {
     Expiry::new(own, tls.ca_expiry())
 }
 
+fn outgoing_expiry() -> Option<Expiry> {
+    let first = client_stores::first_expiry()?;
+    Some(Expiry::new(i64::MAX, Some(first)))
+}
+
 /// Reports the expiry times of certificates, and the state of the token verification keys.
 pub(crate) struct Certificates {
     pub(crate) listeners: Arc<ArcSwap<Secured>>,
@@ -413,6 +434,9 @@ impl Collect for Certificates {
     fn collect(&self, samples: &mut Samples) {
         if let Some(Expiry { ends, .. }) = self.of_ensemble.get().map(expiry) {
             samples.push(table::CERTIFICATE_ENDS, &[ENSEMBLE], ends as f64);
+        }
+        if let Some(Expiry { ends, .. }) = outgoing_expiry() {
+            samples.push(table::CERTIFICATE_ENDS, &[OUTGOING], ends as f64);
         }
         for (listener, security) in self.listeners.load().iter() {
             if let Some((tls, _)) = &security.tls {
@@ -481,6 +505,10 @@ fn warn_of_end(listener: &str, Expiry { ends, ca }: Expiry, warned: &mut Warning
         return;
     }
     let (name, effect) = match ca {
+        Some(subject) if listener == OUTGOING => (
+            format!("the certificate {subject} of outgoing connections"),
+            "connections that depend on it may fail",
+        ),
         Some(ca) => (
             format!("the CA certificate {ca} of {listener}"),
             "connections that depend on it may fail",

@@ -208,7 +208,7 @@ fn no_offset_expires_while_retention_is_on_hold() {
     make(&mut image, vec![topic("t", 1, 1)]);
     let mut held = image.clone();
     let hold = dohle_controller::restore::hold_retention();
-    dohle_controller::testing::commit(&mut held, &[hold]);
+    testing::commit(&mut held, &[hold]);
     harness.command(Command::Metadata(Arc::new(held)));
     commit(&mut harness, "t", image.topic_id("t").unwrap());
     harness.advance(2 * retention_ms);
