@@ -213,7 +213,10 @@ fn duplicate_processes(node: &Node) -> Vec<Slip> {
 fn suspect_brokers(image: &MetadataImage) -> Vec<Slip> {
     let objections = image.lasting_objections().map(|(id, objection)| Slip {
         is_unreachable: matches!(objection, Objection::Unreachable { .. }),
-        shows_options: matches!(objection, Objection::Deletes(_) | Objection::Rejects(_)),
+        shows_options: matches!(
+            objection,
+            Objection::Deletes(_) | Objection::Rejects(_) | Objection::Access(_)
+        ),
         ..Slip::new(
             id.0,
             Finding {

@@ -5,7 +5,7 @@
 //!
 //! | opaque record | writer | contents |
 //! | --- | --- | --- |
-//! | `broker.retention` | each broker, before it registers | its static options that delete or reject records (`retention.rs`) |
+//! | `broker.retention` | each broker, before it registers | its static values of the compared options (`options.rs`, `retention.rs`) |
 //! | `broker.reachability` | each witness | the brokers to which it cannot connect (`reachability.rs`) |
 //! | `broker.probation` | the controller adds it, and a witness removes it | marks a broker that has registered without replicas |
 //! | `removed.directories` | the controller | the log directories of unregistered brokers |
@@ -13,8 +13,10 @@
 //! A *witness* is an active broker of this release or a later one that is not on probation. Without witnesses, no broker needs a proof of its address.
 //! Edge brokers (`observer.topics`) take no part, because they never lead.
 
+pub mod access;
 pub mod hand_over;
 pub mod objection;
+pub mod options;
 pub(crate) mod probation;
 pub mod reachability;
 pub mod retention;
@@ -92,7 +94,7 @@ pub(crate) fn depends_on(record: &Record) -> bool {
         Record::RegisterBroker(_) | Record::BrokerChange(_) | Record::UnregisterBroker(_) => true,
         Record::Config(config) if config.resource_type == ConfigResourceType::Broker => {
             let key = config.key.as_str();
-            RECORDS.contains(&key) || retention::is_compared(key)
+            RECORDS.contains(&key) || options::is_compared(key)
         }
         _ => false,
     }
@@ -107,10 +109,10 @@ fn vetted(image: &MetadataImage) -> impl Iterator<Item = &BrokerRegistration> {
 impl Verdicts {
     fn of(image: &MetadataImage) -> Self {
         let probations: BTreeMap<NodeId, Probation> = image.service_records().collect_map();
-        let options = vetted(image)
+        let published = vetted(image)
             .filter_map(|broker| Some((broker.id, RetentionOptions::of_process(image, broker)?)))
             .collect_map();
-        let witnesses = options.keys().filter(|id| !probations.contains_key(id));
+        let witnesses = published.keys().filter(|id| !probations.contains_key(id));
         let mut verdicts = Self {
             witnesses: witnesses.copied().collect(),
             ..Self::default()
@@ -124,8 +126,14 @@ impl Verdicts {
         let electorate = Electorate::of(image);
         for broker in vetted(image) {
             let falls_short = || {
-                let shortfalls = electorate.shortfalls(image, broker.id, options.get(&broker.id)?);
+                let shortfalls =
+                    electorate.shortfalls(image, broker.id, published.get(&broker.id)?);
                 Objection::of_options(shortfalls)
+            };
+            let differs_in_access = || {
+                probations.get(&broker.id)?;
+                let values = published.get(&broker.id).map(|own| &own.values);
+                access::objection(image, &electorate, broker, values)
             };
             let is_unproved = || verdicts.witnesses.iter().any(|id| *id != broker.id);
             let on_probation = || match probations.get(&broker.id)?.was_removed {
@@ -136,6 +144,7 @@ impl Verdicts {
                 .unreachable(broker.id)
                 .or_else(|| verdicts.shared_address(image, broker, &probations))
                 .or_else(falls_short)
+                .or_else(differs_in_access)
                 .or_else(on_probation);
             verdicts
                 .objections
@@ -158,7 +167,7 @@ impl Verdicts {
             })
     }
 
-    /// The only check of a client listener, which brokers may be unable to reach from their own network.
+    /// The only check of a client listener's address, which brokers may be unable to reach from their own network.
     ///
     /// A listener is exempt if the other brokers share addresses on it too, as they do on one for local tools. A broker on probation, or one that
     /// is unreachable, takes the blame alone. Otherwise, both brokers are suspect, because nothing shows which of them owns the address.

@@ -480,3 +480,20 @@ fn a_rolling_restart_that_omitted_a_broker_is_reported() {
     with([both, &named("SASL_PLAINTEXT"), both])
         .assert_reports(&["~inter.broker.listener.name differs => all brokers"]);
 }
+
+#[test]
+fn a_difference_in_a_vetted_option_is_reported() {
+    for option in [
+        "log.cleanup.policy=compact",
+        "log.cleaner.min.compaction.lag.ms=5",
+        "log.message.timestamp.type=LogAppendTime",
+        "offsets.retention.minutes=5",
+        "message.max.bytes=5000000",
+    ] {
+        let (name, _) = option.split_once('=').unwrap();
+        let mut cluster = Cluster::new("123", &[option, option, ""]);
+        cluster.assert_reports(&[&format!("~{name} differs => all brokers")]);
+        cluster.set_dynamic("3", option);
+        cluster.assert_reports(&[]);
+    }
+}

@@ -9,7 +9,6 @@ use dohle_base::cold::CollectMap;
 use dohle_base::config::{BrokerConfig, ConfigOverrides, topic};
 use dohle_base::types::NodeId;
 use dohle_controller::records::ConfigResourceType;
-use dohle_controller::vetting::Objection;
 use dohle_explain::options::{Difference, Subject};
 
 const MIN_ISR: &str = "min.insync.replicas";
@@ -70,6 +69,10 @@ const RULES: [Rule; 19] = {
         Rule("ssl.client.auth", Stricter, Brokers),
     ]
 };
+
+pub(super) fn has_rule(name: &str) -> bool {
+    RULES.iter().any(|rule| rule.0 == name)
+}
 
 impl Safer {
     /// A safer value has a higher rank.
@@ -138,9 +141,10 @@ fn dynamic<'a>(inputs: &Inputs<'a>, id: NodeId, name: &str) -> Option<(String, &
     own.or_else(|| Some(("broker".to_owned(), of("")?)))
 }
 
-/// Whether the broker applies the others' retention instead of its own. It is then reported as suspect.
-fn is_raised(inputs: &Inputs<'_>, id: NodeId, name: &str) -> bool {
-    matches!(inputs.image.objection(id), Some(Objection::Deletes(all)) if all.iter().any(|raised| raised.option == name))
+/// Whether the broker is already reported as suspect because of this option.
+pub(super) fn is_suspect_for(inputs: &Inputs<'_>, id: NodeId, name: &str) -> bool {
+    let objection = inputs.image.objection(id);
+    objection.is_some_and(|objection| objection.names(name))
 }
 
 fn uses(inputs: &Inputs<'_>, users: Users, id: NodeId, options: &NodeOptions) -> bool {
@@ -214,7 +218,7 @@ fn disagreement(inputs: &Inputs<'_>, rule: &Rule, default: &str) -> Option<Diffe
         let set = options.values.get(name).map(String::as_str);
         let is_user = uses(inputs, users, *id, options);
         let counts = is_user || set.is_some() && is_relevant(inputs, rule, *id, options);
-        if counts && dynamic(inputs, *id, name).is_none() && !is_raised(inputs, *id, name) {
+        if counts && dynamic(inputs, *id, name).is_none() && !is_suspect_for(inputs, *id, name) {
             let value = set.unwrap_or(default);
             by_value.entry(value).or_default().insert(*id);
             applied.extend(is_user.then_some((*id, value)));

@@ -15,6 +15,8 @@ use dohle_base::internal_topics::{self, Layout};
 use dohle_base::types::{AppendOrigin, NodeId, Offset, PartitionId};
 use dohle_controller::command::AlterConfigOp;
 use dohle_controller::records::ConfigResourceType;
+use dohle_controller::vetting::options::AUDIT_RETENTION;
+use dohle_controller::vetting::retention::may_replace;
 use dohle_controller::{Command, ConfigResource, Reply};
 use dohle_node::Node;
 use dohle_protocol::batch_builder::BatchBuilder;
@@ -203,13 +205,19 @@ async fn create(node: &Node) -> Result<(), String> {
     created.map_err(|error| format!("cannot create the topic: {error}"))
 }
 
-/// Applies changed options to the existing topic. Returns whether the topic has them.
+/// Applies changed options to the existing topic. A shorter retention needs most brokers. Returns whether that succeeded.
 async fn configure(node: &Node) -> bool {
     let image = node.metadata();
     let current = image.configs(ConfigResourceType::Topic, AUDIT_TOPIC);
     let mut ops = Vec::new();
     for (name, value) in layout(node).configs {
-        if current.get(name).is_none_or(|set| set.as_str() != value) {
+        let is_due = current.get(name).is_none_or(|set| {
+            let set = set.as_str();
+            set != value
+                && (name != "retention.ms"
+                    || may_replace(&image, node.id, AUDIT_RETENTION, set, &value))
+        });
+        if is_due {
             ops.push(AlterConfigOp::set(name, value));
         }
     }

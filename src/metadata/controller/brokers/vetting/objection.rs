@@ -1,5 +1,6 @@
 //! The reasons why a broker is suspect, in the words of the log, `dohle explain` and `dohle balance`.
 
+use super::access::Mismatch;
 use super::retention::Shortfall;
 use dohle_base::config::UpdateMode;
 use dohle_base::config::broker::spec;
@@ -24,6 +25,13 @@ pub enum Objection {
     Deletes(Vec<Shortfall>),
     /// With its static options, the broker would reject requests that most other brokers serve.
     Rejects(Vec<Shortfall>),
+    /// The broker is new, and lacks a listener that all established brokers have.
+    LacksListener {
+        listener: String,
+        protocol: &'static str,
+    },
+    /// The broker is new, and would admit or deny other clients than most established brokers.
+    Access(Vec<Mismatch>),
     /// The broker was unregistered, and has returned with one of its old log directories.
     Removed,
     /// The broker has registered without replicas, and no witness has connected to it yet.
@@ -40,13 +48,22 @@ impl Objection {
         }
     }
 
+    /// Whether the objection is about this option.
+    pub fn names(&self, option: &str) -> bool {
+        match self {
+            Self::Deletes(all) | Self::Rejects(all) => all.iter().any(|one| one.option == option),
+            Self::Access(all) => all.iter().any(|one| one.option == option),
+            _ => false,
+        }
+    }
+
     /// The metric label.
     pub fn label(&self) -> &'static str {
         match self {
             Self::Unreachable { .. } => "unreachable",
             Self::SharedAddress { .. } => "shared address",
             Self::Deletes(_) => "retention",
-            Self::Rejects(_) => "options",
+            Self::Rejects(_) | Self::LacksListener { .. } | Self::Access(_) => "options",
             Self::Removed => "removed",
             Self::Unproved => "unproved",
         }
@@ -66,12 +83,23 @@ impl Objection {
                 "broker {broker} advertises the same address as broker {other}: {listener}://{address}"
             ),
             Self::Deletes(shortfalls) => format!(
-                "broker {broker} has options that would delete data that most other brokers keep: {}",
+                "broker {broker} has options that would delete data that {}: {}",
+                match is_inherited(shortfalls) {
+                    true => "the unregistered brokers kept",
+                    false => "most other brokers keep",
+                },
                 settings(shortfalls, |shortfall| &shortfall.own)
             ),
             Self::Rejects(shortfalls) => format!(
                 "broker {broker} has options with which it would reject requests that most other brokers serve: {}",
                 settings(shortfalls, |shortfall| &shortfall.own)
+            ),
+            Self::LacksListener { listener, protocol } => format!(
+                "broker {broker} lacks the listener {listener} with the protocol {protocol}, which the other brokers have"
+            ),
+            Self::Access(mismatches) => format!(
+                "broker {broker} has options with which it would admit or deny other clients than most other brokers: {}",
+                access_settings(mismatches, |mismatch| &mismatch.own)
             ),
             Self::Removed => format!(
                 "broker {broker} was removed from the cluster, but has started again with its old log directory"
@@ -89,7 +117,7 @@ impl Objection {
                 "the broker applies {} instead",
                 settings(shortfalls, |shortfall| &shortfall.applied)
             )),
-            Self::SharedAddress { .. } | Self::Rejects(_) | Self::Removed | Self::Unproved => None,
+            _ => None,
         };
         let effect = "the cluster moves no replicas or leaderships to this broker".to_owned();
         detail.into_iter().chain([effect]).collect()
@@ -103,6 +131,24 @@ impl Objection {
             Self::SharedAddress { .. } => {
                 "give each broker its own address in advertised.listeners, and restart the broker that you have changed".to_owned()
             }
+            Self::Deletes(shortfalls) if is_inherited(shortfalls) => format!(
+                "set {} on broker {broker}, and restart it. If the change is intended, {}",
+                settings(shortfalls, |shortfall| &shortfall.usual),
+                match shortfalls.iter().all(is_dynamic) {
+                    true => format!(
+                        "confirm it with `dohle configs set broker {}`",
+                        settings(shortfalls, |shortfall| &shortfall.own).replace(", ", " ")
+                    ),
+                    false => "make it again after that restart".to_owned(),
+                }
+            ),
+            Self::LacksListener { listener, protocol } => format!(
+                "add {listener} to listeners and advertised.listeners on broker {broker}, with the protocol {protocol}, and restart it. If no client uses that listener, remove it from the other brokers"
+            ),
+            Self::Access(mismatches) => format!(
+                "set {} on broker {broker}, and restart it. If the change is intended, make it on half of the other brokers that have replicas",
+                access_settings(mismatches, |mismatch| &mismatch.wanted)
+            ),
             Self::Deletes(shortfalls) | Self::Rejects(shortfalls) => format!(
                 "set {} on broker {broker}, and restart it. If the change is intended, {}make it on half of the other brokers that have replicas",
                 settings(shortfalls, |shortfall| &shortfall.usual),
@@ -120,10 +166,25 @@ fn is_dynamic(shortfall: &Shortfall) -> bool {
     spec(shortfall.option).is_some_and(|spec| spec.update != UpdateMode::ReadOnly)
 }
 
+fn is_inherited(shortfalls: &[Shortfall]) -> bool {
+    shortfalls.iter().any(|shortfall| shortfall.is_inherited)
+}
+
+fn setting(option: &str, value: &str) -> String {
+    match value {
+        "" => format!("an empty {option}"),
+        value => format!("{option}={value}"),
+    }
+}
+
 fn settings(shortfalls: &[Shortfall], value: fn(&Shortfall) -> &String) -> String {
-    let setting = |shortfall: &Shortfall| match value(shortfall).as_str() {
-        "" => format!("an empty {}", shortfall.option),
-        value => format!("{}={value}", shortfall.option),
-    };
-    Vec::from_iter(shortfalls.iter().map(setting)).join(", ")
+    let all = shortfalls.iter().map(|one| setting(one.option, value(one)));
+    Vec::from_iter(all).join(", ")
+}
+
+fn access_settings(mismatches: &[Mismatch], value: fn(&Mismatch) -> &String) -> String {
+    let all = mismatches
+        .iter()
+        .map(|one| setting(&one.option, value(one)));
+    Vec::from_iter(all).join(", ")
 }

@@ -3,50 +3,30 @@
 //! A leader's retention deletes records on all replicas, and any broker may have to lead after a failover. So a broker whose `Shortfall` deletes data is
 //! not only suspect: it also applies the others' value instead of its own. A dynamic config is the operator's explicit choice, and always applies.
 //!
-//! Only a broker that is new, or whose own option has changed, can fall short. Another broker's mistake therefore never changes a correct broker.
-
-use std::collections::BTreeMap;
+//! Only a broker that is new, whose own option has changed, or that a rolling restart has omitted, can fall short. One other broker's mistake therefore
+//! never changes a correct broker.
 
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
+use super::options::{
+    self, AUDIT_RETENTION, AUTHORIZER, Demand, Harm, POLICY, RETENTION_BYTES, RETENTION_MS, RULES,
+    Rule, STORE, Values, dynamic, majority,
+};
 use super::probation::Probation;
 use crate::MetadataDelta;
 use crate::command::Command;
 use crate::image::{BrokerRegistration, MetadataImage};
-use crate::records::ConfigResourceType;
 use crate::records::services::{OpaqueRecord, ServiceRecord};
-use dohle_base::config::{BrokerConfig, ConfigOverrides, topic};
+use dohle_base::config::BrokerConfig;
 use dohle_base::types::NodeId;
 
-const RETENTION_MS: &str = "log.retention.ms";
-const RETENTION_BYTES: &str = "log.retention.bytes";
-const POLICY: &str = "log.cleanup.policy";
-const DELETING: [&str; 6] = [
-    RETENTION_MS,
-    RETENTION_BYTES,
-    POLICY,
-    "log.cleaner.delete.retention.ms",
-    "log.cleaner.min.compaction.lag.ms",
-    "offsets.retention.minutes",
-];
-/// A higher value accepts more.
-const LIMITS: [&str; 4] = [
-    "message.max.bytes",
-    "socket.request.max.bytes",
-    "log.message.timestamp.before.max.ms",
-    "log.message.timestamp.after.max.ms",
-];
-/// Its value is empty if tiered storage is disabled. A leader with another store cannot read a partition's history.
-const STORE: &str = "remote.log.storage.url";
 const POLICIES: [&str; 2] = ["compact", "delete"];
 
-fn compared() -> impl Iterator<Item = &'static str> {
-    DELETING.into_iter().chain(LIMITS).chain([STORE])
-}
-
-pub(super) fn is_compared(option: &str) -> bool {
-    compared().any(|known| known == option)
+/// The rules that `access.rs` does not apply.
+fn compared() -> impl Iterator<Item = Rule> {
+    let all = RULES.into_iter();
+    all.filter(|rule| rule.1 != Harm::ChangesAccess)
 }
 
 /// How much a value keeps; higher keeps more. A number has one scale. A cleanup policy has two, one for each way of removing records.
@@ -70,7 +50,9 @@ impl Keeps {
                 let applied = applied.filter_map(|(policy, keeps)| (keeps == 0).then_some(policy));
                 Vec::from_iter(applied).join(",")
             }
-            [i64::MAX, _] if [RETENTION_MS, RETENTION_BYTES].contains(&option) => "-1".to_owned(),
+            [i64::MAX, _] if [RETENTION_MS, RETENTION_BYTES, AUDIT_RETENTION].contains(&option) => {
+                "-1".to_owned()
+            }
             [limit, _] => limit.to_string(),
         }
     }
@@ -88,8 +70,6 @@ impl Keeps {
     }
 }
 
-type Values = BTreeMap<String, String>;
-
 /// The static values of a broker's compared options.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RetentionOptions {
@@ -97,10 +77,13 @@ pub struct RetentionOptions {
     #[n(0)]
     process: u64,
     #[n(1)]
-    values: Values,
+    pub(super) values: Values,
     /// The most that the others can demand of this process: what they demanded when it started. Empty until the cluster has a partition.
     #[n(2)]
     ceilings: Values,
+    /// For each deleting option that a restart has changed, the value before the last change.
+    #[n(3)]
+    former: Option<Values>,
 }
 
 impl ServiceRecord for RetentionOptions {
@@ -126,25 +109,11 @@ impl OpaqueRecord for PublishedOptions {}
 
 impl RetentionOptions {
     pub fn of(config: &BrokerConfig, incarnation: Uuid) -> Self {
-        let config = config.before_changes();
-        let value = |option: &str| match option {
-            // The option has synonyms in other units.
-            RETENTION_MS => {
-                let defaults = topic::resolve(&config, &ConfigOverrides::new());
-                Some(defaults.retention_ms.to_string())
-            }
-            STORE => {
-                let url = config.remote_log_storage_url.as_deref();
-                let url = url.filter(|_| config.remote_log_storage_system_enable);
-                Some(url.unwrap_or_default().trim_end_matches('/').to_owned())
-            }
-            _ => config.get(option),
-        };
-        let values = compared().filter_map(|option| Some((option.to_owned(), value(option)?)));
         Self {
             process: incarnation.as_u64_pair().1,
-            values: values.collect(),
+            values: options::values(config),
             ceilings: Values::new(),
+            former: None,
         }
     }
 
@@ -157,7 +126,9 @@ impl RetentionOptions {
 
     fn with_ceilings(&self, image: &MetadataImage, id: NodeId) -> Self {
         let mut record = self.clone();
-        match Self::stored(image, id) {
+        let stored = Self::stored(image, id);
+        record.former = stored.as_ref().and_then(|stored| self.former_after(stored));
+        match stored {
             Some(stored) if stored.process == self.process && !stored.ceilings.is_empty() => stored,
             _ if image.partition_count() == 0 => record,
             stored => {
@@ -182,6 +153,16 @@ impl RetentionOptions {
         }
     }
 
+    fn former_after(&self, previous: &Self) -> Option<Values> {
+        let mut former = previous.former.clone().unwrap_or_default();
+        for (option, value) in &previous.values {
+            if options::deletes(option) && self.values.get(option) != Some(value) {
+                former.insert(option.clone(), value.clone());
+            }
+        }
+        (!former.is_empty()).then_some(former)
+    }
+
     fn stored(image: &MetadataImage, id: NodeId) -> Option<Self> {
         image.service_record(&id).ok()?
     }
@@ -195,9 +176,9 @@ impl RetentionOptions {
     fn of_earlier_release(image: &MetadataImage, id: NodeId) -> Option<Self> {
         let published: PublishedOptions = image.service_record(&id).ok()??;
         let mut options = Self::of(&BrokerConfig::default(), Uuid::nil());
-        options
-            .values
-            .retain(|option, _| [RETENTION_MS, RETENTION_BYTES].contains(&option.as_str()));
+        options.values.retain(|option, _| {
+            [RETENTION_MS, RETENTION_BYTES, AUTHORIZER].contains(&option.as_str())
+        });
         options.values.extend(published.values);
         options.values.remove(STORE);
         Some(options)
@@ -220,6 +201,25 @@ pub fn is_affected_by(delta: &MetadataDelta) -> bool {
         || delta.service_records::<Probation>().next().is_some()
 }
 
+/// Whether broker `me` may change a shared config from `current` to `wanted`, which is its own value of `option`. A change that keeps less needs
+/// more than half of the established brokers. A broker that publishes no value does not agree.
+pub fn may_replace(
+    image: &MetadataImage,
+    me: NodeId,
+    option: &str,
+    current: &str,
+    wanted: &str,
+) -> bool {
+    let keeps = |value: &str| Keeps::parse(option, value);
+    let voters = Electorate::of(image).voters;
+    let disagrees = |voter: &&Voter| {
+        let value = voter.values.get(option);
+        voter.id != me && value.is_none_or(|value| keeps(value) > keeps(wanted))
+    };
+    keeps(wanted) >= keeps(current)
+        || voters.iter().filter(disagrees).count() * 2 < voters.len().max(1)
+}
+
 /// A static option that would delete data that most other brokers keep, or reject what they serve.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Shortfall {
@@ -229,40 +229,83 @@ pub struct Shortfall {
     pub usual: String,
     /// The value that keeps whatever `own` or `usual` keeps. It differs from `usual` only for a cleanup policy.
     pub applied: String,
+    /// `usual` is the value of brokers that have all been unregistered.
+    pub is_inherited: bool,
 }
 
 impl Shortfall {
     pub(super) fn deletes(&self) -> bool {
-        DELETING.contains(&self.option)
+        options::deletes(self.option)
     }
 }
 
-fn dynamic<'a>(image: &'a MetadataImage, id: NodeId, option: &str) -> Option<&'a str> {
-    let of = |name: &str| image.configs(ConfigResourceType::Broker, name).get(option);
-    Some(of(&id.to_string()).or_else(|| of(""))?.as_str())
+struct Voter {
+    id: NodeId,
+    /// The effective values.
+    values: Values,
+    former: Values,
 }
 
-/// The effective values of the brokers that have a say: all that are registered, except edge brokers and those on probation. A broker that is down
-/// keeps its say, so that a restart changes no verdict.
-pub(super) struct Electorate(BTreeMap<&'static str, Vec<(NodeId, String)>>);
+/// The brokers that have a say: all that are registered, except edge brokers and those on probation. A broker that is down keeps its say, so that a
+/// restart changes no verdict.
+pub(super) struct Electorate {
+    voters: Vec<Voter>,
+    /// Only brokers on probation remain. Their ceilings vote, so that the unregistration of the last old broker deletes nothing.
+    is_inherited: bool,
+}
 
 impl Electorate {
     pub fn of(image: &MetadataImage) -> Self {
-        let mut votes: BTreeMap<&str, Vec<(NodeId, String)>> = BTreeMap::new();
-        for broker in image.brokers().filter(|broker| !broker.observes) {
-            let id = broker.id;
-            let options = RetentionOptions::stored(image, id)
-                .or_else(|| RetentionOptions::of_earlier_release(image, id))
-                .filter(|_| !image.has_service_record::<Probation>(&id));
-            let Some(mut options) = options else { continue };
-            for option in compared() {
-                let value = dynamic(image, id, option).map(str::to_owned);
-                let value = value.or_else(|| options.values.remove(option));
-                let votes = votes.entry(option).or_default();
-                votes.extend(value.map(|value| (id, value)));
+        let brokers = image.brokers().filter(|broker| !broker.observes);
+        let (new, established): (Vec<NodeId>, Vec<NodeId>) = brokers
+            .map(|broker| broker.id)
+            .partition(|id| image.has_service_record::<Probation>(id));
+        let voter = |id: NodeId| {
+            let published = RetentionOptions::stored(image, id)
+                .or_else(|| RetentionOptions::of_earlier_release(image, id));
+            let (mut values, former) = published
+                .map(|own| (own.values, own.former.unwrap_or_default()))
+                .unwrap_or_default();
+            if !values.is_empty() {
+                let mut names = Vec::from_iter(values.keys().cloned());
+                names.extend(compared().map(|rule| rule.0.to_owned()));
+                for option in names {
+                    if let Some(value) = dynamic(image, id, &option) {
+                        values.insert(option, value.to_owned());
+                    }
+                }
             }
+            Voter { id, values, former }
+        };
+        let ceilings = |id: NodeId| {
+            let mut values = RetentionOptions::stored(image, id)?.ceilings;
+            values.retain(|option, _| options::deletes(option));
+            Some(Voter {
+                id: NodeId::NONE,
+                values,
+                former: Values::new(),
+            })
+        };
+        let is_inherited = established.is_empty();
+        let voters = match is_inherited {
+            true => new.into_iter().filter_map(ceilings).collect(),
+            false => established.into_iter().map(voter).collect(),
+        };
+        Self {
+            voters,
+            is_inherited,
         }
-        Self(votes)
+    }
+
+    pub fn ids(&self) -> impl Iterator<Item = NodeId> {
+        self.voters.iter().map(|voter| voter.id)
+    }
+
+    /// The values of the brokers other than `id`.
+    pub fn votes(&self, option: &str, id: NodeId) -> Vec<&str> {
+        let others = self.voters.iter().filter(|voter| voter.id != id);
+        let values = others.filter_map(|voter| voter.values.get(option));
+        values.map(String::as_str).collect()
     }
 
     pub fn shortfalls(
@@ -271,32 +314,39 @@ impl Electorate {
         id: NodeId,
         options: &RetentionOptions,
     ) -> Vec<Shortfall> {
-        let is_static = |option: &&str| dynamic(image, id, option).is_none();
-        let all = compared().filter(is_static);
-        all.filter_map(|option| self.shortfall(option, id, options))
+        let all = compared().filter(|rule| dynamic(image, id, rule.0).is_none());
+        all.filter_map(|rule| self.shortfall(rule, id, options))
             .collect()
     }
 
     /// The values with which the broker would not fall short.
     fn demands(&self, id: NodeId, options: &RetentionOptions) -> Values {
         let mut values = options.values.clone();
-        for shortfall in compared().filter_map(|option| self.shortfall(option, id, options)) {
+        for shortfall in compared().filter_map(|rule| self.shortfall(rule, id, options)) {
             values.insert(shortfall.option.to_owned(), shortfall.applied);
         }
         values
     }
 
+    /// Whether most other brokers had the value `own`, and have restarted with another. One broker alone may have lost a line of its file.
+    fn has_omitted(&self, option: &str, id: NodeId, own: &str) -> bool {
+        let others = self.voters.iter().filter(|voter| voter.id != id);
+        let changed = others.filter(|voter| voter.former.get(option).is_some_and(|old| old == own));
+        let changed = changed.count();
+        changed > 1 && changed * 2 > self.votes(option, id).len()
+    }
+
     fn shortfall(
         &self,
-        option: &'static str,
+        Rule(option, _, demand): Rule,
         id: NodeId,
         options: &RetentionOptions,
     ) -> Option<Shortfall> {
         let own = options.values.get(option)?.as_str();
         let ceiling = options.ceilings.get(option).map(String::as_str);
-        let others = self.0.get(option)?.iter().filter(|(other, _)| *other != id);
-        let others = Vec::from_iter(others.map(|(_, value)| value.as_str()));
-        let [own, usual, applied] = if option == STORE {
+        let ceiling = ceiling.filter(|_| !self.has_omitted(option, id, own));
+        let others = self.votes(option, id);
+        let [own, usual, applied] = if demand == Demand::Same {
             let usual = majority(others).filter(|usual| !usual.is_empty())?;
             let is_demanded = ceiling.is_none_or(|ceiling| ceiling == usual);
             [own, usual, if is_demanded { usual } else { own }].map(str::to_owned)
@@ -312,6 +362,7 @@ impl Electorate {
             own,
             usual,
             applied,
+            is_inherited: self.is_inherited,
         })
     }
 }
@@ -324,11 +375,4 @@ fn lower_median(values: impl Iterator<Item = Keeps>) -> Option<Keeps> {
         Some(*values.select_nth_unstable(middle).1)
     };
     Some(Keeps([median(firsts)?, median(seconds)?]))
-}
-
-fn majority(mut values: Vec<&str>) -> Option<&str> {
-    values.sort_unstable();
-    let middle = *values.get(values.len() / 2)?;
-    let count = values.iter().filter(|value| **value == middle).count();
-    (count * 2 > values.len()).then_some(middle)
 }

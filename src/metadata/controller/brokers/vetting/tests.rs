@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use super::hand_over::HandOver;
 use super::reachability::{ProbeError, Prober, REPORT_AFTER_MS};
-use super::retention::RetentionOptions;
+use super::retention::{RetentionOptions, may_replace};
 use super::*;
 use crate::balance::steps;
 use crate::command::*;
@@ -231,7 +231,19 @@ fn only_an_operators_preferred_election_chooses_a_suspect_broker() {
 
 #[test]
 fn a_broker_applies_the_retention_of_most_others() {
-    let table: [(Options, Options, &[&str]); 8] = [
+    const APPEND_TIME: Options = &[("log.message.timestamp.type", "LogAppendTime")];
+    let table: [(Options, Options, &[&str]); 11] = [
+        (
+            APPEND_TIME,
+            &[],
+            &["log.message.timestamp.type=LogAppendTime"],
+        ),
+        (&[], APPEND_TIME, &["log.message.timestamp.type=CreateTime"]),
+        (
+            &[(options::AUDIT_RETENTION, "-1")],
+            &[],
+            &["audit.log.topic.retention.ms=-1"],
+        ),
         (
             &[("log.retention.hours", "1")],
             &[("log.retention.ms", "3600000")],
@@ -352,6 +364,133 @@ fn a_broker_that_would_reject_what_the_others_serve_is_suspect() {
         // A rolling restart with the new options ends without an objection.
         (1..=3).for_each(|id| start(&mut image, id, own));
         assert!(image.lasting_objections().next().is_none(), "{own:?}");
+    }
+}
+
+#[test]
+fn a_broker_that_a_rolling_restart_omits_keeps_what_the_others_keep() {
+    let table: [(Options, &[&str]); 4] = [
+        (
+            &[("log.cleanup.policy", "compact")],
+            &["log.cleanup.policy="],
+        ),
+        (KEEP, &["log.retention.ms=-1"]),
+        (&[("log.retention.hours", "1")], &[]),
+        (&[("message.max.bytes", "5000000")], &[]),
+    ];
+    for (changed, expected) in table {
+        let mut image = settled(3, &[]);
+        start(&mut image, 1, changed);
+        assert_eq!(label(&image, 3), "none", "{changed:?}");
+        for id in [2, 1] {
+            start(&mut image, id, changed);
+            assert_eq!(applied(&image, 3), expected, "{changed:?}");
+            assert_eq!(image.is_suspect(NodeId(3)), !expected.is_empty());
+        }
+        start(&mut image, 3, changed);
+        assert!(image.lasting_objections().next().is_none(), "{changed:?}");
+    }
+}
+
+#[test]
+fn the_retention_outlasts_the_last_old_broker_until_it_is_confirmed() {
+    let mut image = cluster(KEEP);
+    (4..=5).for_each(|id| start(&mut image, id, &[]));
+    for id in 1..=3 {
+        run(&mut image, Command::UnregisterBroker(NodeId(id)));
+    }
+    // Neither a restart nor another new broker is a confirmation.
+    for id in [4, 6] {
+        start(&mut image, id, &[]);
+        probe(&mut image, &[4, 5, id], &[]);
+        assert_eq!(applied(&image, id), ["log.retention.ms=-1"]);
+    }
+    let remedy = image.objection(NodeId(5)).unwrap().remedy(NodeId(5));
+    assert!(remedy.contains("dohle configs set broker log.retention.ms=604800000"));
+    let kind = ConfigResourceType::Broker;
+    commit(
+        &mut image,
+        &[Record::config(kind, "", "log.retention.ms", "604800000")],
+    );
+    assert!(image.lasting_objections().next().is_none());
+}
+
+#[test]
+fn only_most_brokers_shorten_a_shared_retention() {
+    const OPTION: &str = options::AUDIT_RETENTION;
+    let may_shorten = |image: &MetadataImage, id| may_replace(image, NodeId(id), OPTION, "-1", "5");
+    let mut image = cluster(&[(OPTION, "-1")]);
+    for (id, expected) in [(4, false), (1, false), (2, true)] {
+        start(&mut image, id, &[(OPTION, "5")]);
+        assert_eq!(may_shorten(&image, id), expected, "{id}");
+    }
+    let earlier = cluster_of(&[(1, None), (2, None)]);
+    assert!(!may_shorten(&earlier, 1) && may_replace(&earlier, NodeId(1), OPTION, "5", "-1"));
+    assert!(may_shorten(&cluster_of(&[(1, None)]), 1));
+}
+
+#[test]
+fn a_new_broker_must_admit_the_same_clients() {
+    const ACLS: (&str, &str) = (
+        "authorizer.class.name",
+        "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    );
+    const OPEN: (&str, &str) = ("allow.everyone.if.no.acl.found", "true");
+    const SASL: (&str, &str) = ("listeners", "SASL_PLAINTEXT://:9092");
+    let mechanisms = |list| ("sasl.enabled.mechanisms", list);
+    let (plain, scram) = (mechanisms("PLAIN"), mechanisms("SCRAM-SHA-256"));
+    let both = mechanisms("SCRAM-SHA-256,PLAIN");
+    let table: [(Options, Options, &str); 9] = [
+        (&[ACLS], &[], "options"),
+        (&[], &[ACLS], "none"),
+        (&[ACLS, OPEN], &[ACLS], "options"),
+        (&[ACLS], &[ACLS, OPEN], "options"),
+        (&[OPEN], &[], "none"),
+        (&[ACLS, ("super.users", "User:a")], &[ACLS], "options"),
+        (&[SASL, scram], &[SASL, plain], "options"),
+        (&[SASL, scram], &[SASL, both], "none"),
+        (&[scram], &[plain], "none"),
+    ];
+    for (usual, own, expected) in table {
+        let mut image = cluster(usual);
+        start(&mut image, 4, own);
+        probe(&mut image, &[1], &[]);
+        assert_eq!(label(&image, 4), expected, "{usual:?} and {own:?}");
+        for id in 1..=3 {
+            start(&mut image, id, own);
+            assert!((1..=3).all(|id| label(&image, id) == "none"), "{own:?}");
+        }
+        probe(&mut image, &[1], &[]);
+        assert_eq!(label(&image, 4), "none", "{own:?}");
+    }
+}
+
+#[test]
+fn a_new_broker_needs_the_listeners_that_all_others_have_at_their_own_addresses() {
+    // The port of each established broker's second listener, or 0.
+    let table: [(&[u16], &str); 4] = [
+        (&[1, 2, 3], "options"),
+        (&[1, 2, 0], "unproved"),
+        (&[1, 1, 1], "unproved"),
+        (&[1], "unproved"),
+    ];
+    for (ports, expected) in table {
+        let mut image = cluster_of(&[]);
+        for (id, port) in (1..).zip(ports) {
+            let mut command = broker_at(id, 9000 + id as u16);
+            let second = BrokerEndpoint {
+                name: "CLIENT".to_owned(),
+                port: *port,
+                ..command.endpoints[0].clone()
+            };
+            command.endpoints.extend((*port != 0).then_some(second));
+            start_as(&mut image, command, &[]);
+        }
+        partition_of(&mut image, &[1], &[1], 1);
+        start(&mut image, 4, &[]);
+        assert_eq!(label(&image, 4), expected, "{ports:?}");
+        start(&mut image, 1, &[]);
+        assert!(image.lasting_objections().next().is_none(), "{ports:?}");
     }
 }
 

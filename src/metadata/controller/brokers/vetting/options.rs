@@ -1,0 +1,206 @@
+//! The table of the options that brokers compare. It decides which broker is suspect, and `server/broker/option_drift` reports any other difference.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::image::MetadataImage;
+use crate::records::ConfigResourceType;
+use dohle_base::config::{BrokerConfig, ConfigOverrides, topic};
+use dohle_base::types::NodeId;
+
+pub const AUDIT_RETENTION: &str = "audit.log.topic.retention.ms";
+pub(super) const RETENTION_MS: &str = "log.retention.ms";
+pub(super) const RETENTION_BYTES: &str = "log.retention.bytes";
+pub(super) const POLICY: &str = "log.cleanup.policy";
+/// Its value is empty if tiered storage is disabled. A leader with another store cannot read a partition's history.
+pub(super) const STORE: &str = "remote.log.storage.url";
+pub(super) const AUTHORIZER: &str = "authorizer.class.name";
+const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
+const SUPER_USERS: &str = "super.users";
+/// Compared for each SASL listener, under its name with that listener's prefix.
+const MECHANISMS: &str = "sasl.enabled.mechanisms";
+
+/// The effect of a deviating value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Harm {
+    /// The broker is suspect, and applies the others' value.
+    Deletes,
+    /// The broker is suspect.
+    Rejects,
+    /// The broker is suspect only while it is new, so that a rolling change of the security options raises no objection.
+    ChangesAccess,
+}
+
+/// How a broker's value must relate to that of most others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Demand {
+    /// It keeps or accepts at least as much.
+    AtLeast,
+    /// It is the same, unless theirs is empty.
+    Same,
+    /// It is a list with this separator, and has their items.
+    Includes(char),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Rule(pub &'static str, pub Harm, pub Demand);
+
+pub(super) const RULES: [Rule; 19] = {
+    use Demand::{AtLeast, Includes, Same};
+    use Harm::{ChangesAccess, Deletes, Rejects};
+    [
+        Rule(RETENTION_MS, Deletes, AtLeast),
+        Rule(RETENTION_BYTES, Deletes, AtLeast),
+        Rule(POLICY, Deletes, AtLeast),
+        Rule("log.cleaner.delete.retention.ms", Deletes, AtLeast),
+        Rule("log.cleaner.min.compaction.lag.ms", Deletes, AtLeast),
+        // CreateTime lets old timestamps expire at once, and LogAppendTime overwrites the producer's timestamps.
+        Rule("log.message.timestamp.type", Deletes, Same),
+        Rule("offsets.retention.minutes", Deletes, AtLeast),
+        Rule("transactional.id.expiration.ms", Deletes, AtLeast),
+        Rule(AUDIT_RETENTION, Deletes, AtLeast),
+        Rule("message.max.bytes", Rejects, AtLeast),
+        Rule("max.decompressed.message.bytes", Rejects, AtLeast),
+        Rule("socket.request.max.bytes", Rejects, AtLeast),
+        Rule("log.message.timestamp.before.max.ms", Rejects, AtLeast),
+        Rule("log.message.timestamp.after.max.ms", Rejects, AtLeast),
+        Rule(STORE, Rejects, Same),
+        Rule(AUTHORIZER, ChangesAccess, Same),
+        Rule(ALLOW_EVERYONE, ChangesAccess, Same),
+        Rule(SUPER_USERS, ChangesAccess, Includes(';')),
+        Rule(MECHANISMS, ChangesAccess, Includes(',')),
+    ]
+};
+
+pub(super) type Values = BTreeMap<String, String>;
+
+pub(super) fn rule(option: &str) -> Option<Rule> {
+    let name = match option.ends_with(MECHANISMS) {
+        true => MECHANISMS,
+        false => option,
+    };
+    RULES.into_iter().find(|rule| rule.0 == name)
+}
+
+pub fn is_compared(option: &str) -> bool {
+    rule(option).is_some()
+}
+
+pub(super) fn deletes(option: &str) -> bool {
+    rule(option).is_some_and(|rule| rule.1 == Harm::Deletes)
+}
+
+pub(super) fn items(list: &str, separator: char) -> BTreeSet<&str> {
+    let all = list.split(separator).map(str::trim);
+    all.filter(|item| !item.is_empty()).collect()
+}
+
+pub(super) fn joined(items: BTreeSet<&str>, separator: char) -> String {
+    Vec::from_iter(items).join(&separator.to_string())
+}
+
+/// The static values, in a form that does not depend on spelling or order. Access options without an effect are omitted.
+pub fn values(config: &BrokerConfig) -> BTreeMap<String, String> {
+    let config = config.before_changes();
+    let has_authorizer = config.get(AUTHORIZER).is_some_and(|name| !name.is_empty());
+    let value = |option: &str| match option {
+        // The option has synonyms in other units.
+        RETENTION_MS => {
+            let defaults = topic::resolve(&config, &ConfigOverrides::new());
+            Some(defaults.retention_ms.to_string())
+        }
+        STORE => {
+            let url = config.remote_log_storage_url.as_deref();
+            let url = url.filter(|_| config.remote_log_storage_system_enable);
+            Some(url.unwrap_or_default().trim_end_matches('/').to_owned())
+        }
+        ALLOW_EVERYONE | SUPER_USERS if !has_authorizer => None,
+        SUPER_USERS => Some(joined(items(&config.super_users, ';'), ';')),
+        MECHANISMS => None,
+        _ => config.get(option),
+    };
+    let mut values = Values::new();
+    for Rule(option, ..) in RULES {
+        values.extend(value(option).map(|value| (option.to_owned(), value)));
+    }
+    for listener in &config.listeners {
+        let protocol = config.listener_security_protocol_map.get(&listener.name);
+        if protocol.is_some_and(|protocol| protocol.has_sasl()) {
+            let options = config.for_listener(&listener.name, None);
+            let enabled = options.sasl_enabled_mechanisms.iter().map(String::as_str);
+            let name = listener.name.to_ascii_lowercase();
+            values.insert(
+                format!("listener.name.{name}.{MECHANISMS}"),
+                joined(enabled.collect(), ','),
+            );
+        }
+    }
+    values
+}
+
+/// The dynamic config that overrides a broker's static value.
+pub fn dynamic<'a>(image: &'a MetadataImage, id: NodeId, option: &str) -> Option<&'a str> {
+    let own = image.configs(ConfigResourceType::Broker, &id.to_string());
+    let shared = image.configs(ConfigResourceType::Broker, "");
+    let unprefixed = || own.get(rule(option)?.0);
+    let value = own.get(option).or_else(unprefixed);
+    Some(value.or_else(|| shared.get(option))?.as_str())
+}
+
+/// The value of more than half of the brokers.
+pub(super) fn majority(mut values: Vec<&str>) -> Option<&str> {
+    values.sort_unstable();
+    let middle = *values.get(values.len() / 2)?;
+    let count = values.iter().filter(|value| **value == middle).count();
+    (count * 2 > values.len()).then_some(middle)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_base::config::TOPIC_OPTIONS;
+    use dohle_base::config::broker::spec;
+
+    /// The broker defaults of topic configs that make no broker suspect, by reason.
+    const EXEMPT: [(&str, &str); 5] = [
+        (
+            "it changes only how the same records are stored",
+            "compression.type compression.gzip.level compression.lz4.level compression.zstd.level log.index.interval.bytes \
+             log.index.size.max.bytes log.preallocate",
+        ),
+        (
+            "it changes only when data is removed that the retention or the cleanup policy has given up",
+            "log.segment.bytes log.roll.ms log.roll.jitter.ms log.segment.delete.delay.ms log.cleaner.max.compaction.lag.ms \
+             log.cleaner.min.cleanable.ratio",
+        ),
+        (
+            "a local segment is deleted only after its upload",
+            "log.local.retention.bytes log.local.retention.ms log.remote.copy.lag.bytes log.remote.copy.lag.ms",
+        ),
+        (
+            "it loses nothing without a crash, and a less safe value is reported as a difference",
+            "log.durable.acks log.flush.interval.messages log.flush.interval.ms",
+        ),
+        (
+            "the cluster's stored value, or the active controller's, applies",
+            "min.insync.replicas unclean.leader.election.enable",
+        ),
+    ];
+
+    #[test]
+    fn every_broker_default_of_a_topic_config_is_compared_or_exempt() {
+        let exempt = EXEMPT.iter().flat_map(|(_, names)| names.split(' '));
+        let defaults = TOPIC_OPTIONS.iter();
+        let defaults = defaults.filter_map(|option| option.synonyms.first().copied());
+        assert_eq!(
+            BTreeSet::from_iter(defaults.filter(|name| !is_compared(name))),
+            BTreeSet::from_iter(exempt)
+        );
+    }
+
+    #[test]
+    fn every_compared_option_exists() {
+        for Rule(name, ..) in RULES {
+            assert!(spec(name).is_some(), "{name}");
+        }
+    }
+}
