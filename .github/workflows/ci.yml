@@ -14,25 +14,26 @@ concurrency:
 
 jobs:
   ci:
-    runs-on: ubuntu-latest
-    timeout-minutes: 90
+    runs-on: ubuntu-24.04
+    # Both jobs allow for a first run, which has no cache and may have only two cores.
+    timeout-minutes: 240
     # .ci/run expects root on Debian. The tests create namespaces and mount file systems.
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       # Debian's Go and Node are too old for the Kafka clients.
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v7
         with:
           go-version: "1.26"
           cache: false
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v7
         with:
           node-version: "20"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt
@@ -46,20 +47,20 @@ jobs:
 
   macos:
     runs-on: macos-15
-    timeout-minutes: 90
+    timeout-minutes: 240
     env:
       RUSTUP_TOOLCHAIN: "1.95"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.12"
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v7
         with:
           node-version: "20"
-      - uses: actions/setup-java@v4
+      - uses: actions/setup-java@v5
         with:
           distribution: temurin
           java-version: "17"
@@ -73,6 +74,8 @@ jobs:
       - name: Run the tests
         run: |
           ulimit -n 10240
+          # The default lies behind a symbolic link, so a process would report other paths than a test passes to it.
+          export TMPDIR=$RUNNER_TEMP
           cargo test --locked --no-fail-fast --package dohle-platform --package dohle-embedded --package dohle --lib --test broker
       - name: Build the wheel, the npm package and the jars
         run: |

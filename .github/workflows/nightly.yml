@@ -11,12 +11,12 @@ permissions:
 
 jobs:
   list:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
     timeout-minutes: 5
     outputs:
       checks: ${{ steps.list.outputs.checks }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - id: list
@@ -29,8 +29,9 @@ jobs:
       fail-fast: false
       matrix:
         check: ${{ fromJSON(needs.list.outputs.checks) }}
-    runs-on: ubuntu-latest
-    timeout-minutes: 240
+    runs-on: ubuntu-24.04
+    # Every check compiles without a cache, and may have only two cores.
+    timeout-minutes: 360
     # As in ci.yml. Podman's storage needs a volume, because it cannot use the container's overlay file system.
     container:
       image: rust:1.95-bookworm
@@ -39,18 +40,18 @@ jobs:
         - /var/lib/containers
     steps:
       # The checks `upgrade` and `previous-release` build the previous release from the history.
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           fetch-depth: 0
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v7
         with:
           go-version: "1.26"
           cache: false
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v7
         with:
           node-version: "20"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
@@ -58,7 +59,7 @@ jobs:
       - run: .ci/run --install-only
       - run: .ci/release-checks ${{ matrix.check }}
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.check }}
           path: target/release-checks/*.log

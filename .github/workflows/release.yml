@@ -32,7 +32,7 @@ jobs:
     env:
       RUSTUP_TOOLCHAIN: "1.95"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Compare the tag with the version
@@ -45,16 +45,16 @@ jobs:
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default --component llvm-tools --target aarch64-unknown-linux-gnu
           sudo apt-get update
           sudo apt-get install --yes gcc-aarch64-linux-gnu libc6-dev-arm64-cross
-      - uses: docker/setup-qemu-action@v3
+      - uses: docker/setup-qemu-action@v4
         with:
           platforms: arm64
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v7
         with:
           go-version: "1.26"
           cache: false
       - run: packages/release.sh
       - run: compat-tests/bindings.sh target/x86_64-unknown-linux-gnu/dist/dohle
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dohle-${{ github.ref_name }}
           path: target/artifacts
@@ -69,7 +69,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: dohle-${{ github.ref_name }}
       - run: sha256sum --check SHA256SUMS

@@ -1,4 +1,4 @@
-//! Follows the steps that a node prints for a controller listener with JKS stores. Needs `keytool` and `openssl`, and is skipped without `keytool`.
+//! Follows the steps that a node prints for a controller listener with JKS stores. Needs `keytool`, `openssl` and Python, and is skipped without `keytool`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -29,13 +29,12 @@ const CREATE_STORES: &str = r#"
 
 /// Runs a script without a terminal, and answers every prompt with the password.
 fn shell(dir: &Path, script: &str) {
+    // macOS has no program `setsid`.
+    const DETACHED: &str = r#"yes "$PASSWORD" |
+        python3 -c 'import os, sys; os.setsid(); os.execvp("sh", sys.argv[1:])' sh -ec "$0""#;
     let mut command = Command::new("sh");
     command
-        .args([
-            "-c",
-            r#"yes "$PASSWORD" | setsid --wait sh -ec "$0""#,
-            script,
-        ])
+        .args(["-c", DETACHED, script])
         .env("PASSWORD", PASSWORD)
         .env("JAVA_TOOL_OPTIONS", "-XX:TieredStopAtLevel=1")
         .current_dir(dir);
