@@ -84,3 +84,16 @@ impl BrokerProcess {
         assert!(text.contains(expected), "{line}: {text}");
     }
 }
+
+#[test]
+fn an_unoptimized_broker_reports_its_build_once() {
+    let broker = BrokerProcess::start("log.level=info");
+    let log = wait::eventually("the broker has started", || {
+        let log = broker.log();
+        ensure!(log.contains("Kafka Server started"), "{log}");
+        Ok(log)
+    });
+    let log = log.unwrap();
+    let notices = log.matches("unoptimized development build").count();
+    assert_eq!(notices, usize::from(cfg!(debug_assertions)), "{log}");
+}

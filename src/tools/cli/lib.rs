@@ -388,15 +388,7 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
         let (broker, mut signals) =
             signals::ending(dohle_assembly::start(config, log_levels)).await?;
         let broker = broker.map_err(|error: BrokerError| error.to_string())?;
-        let banner = banner(&broker);
-        match is_json {
-            true => dohle_base::info!("{}", banner.trim_end()),
-            false => print_text(&banner),
-        }
-        // Testcontainers and similar programs wait for these exact words.
-        let id = broker.node.id;
-        tracing::info!(target: STARTED, "[BrokerServer id={id}] Transitioning from RECOVERY to RUNNING");
-        tracing::info!(target: STARTED, "[KafkaServer id={id}] started: Kafka Server started");
+        announce(&broker, is_json);
         broker::supervisor::started("serving");
         let failed = wait_for_stop(&broker, &mut signals).await;
         broker.readiness.enter(Phase::ShuttingDown);
@@ -430,6 +422,22 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
         }
         outcome => outcome,
     }
+}
+
+/// Reports that the node is ready.
+fn announce(broker: &Broker, is_json: bool) {
+    let banner = banner(broker);
+    match is_json {
+        true => dohle_base::info!("{}", banner.trim_end()),
+        false => print_text(&banner),
+    }
+    if let Some(notice) = launch::BUILD_NOTICE {
+        dohle_base::info!("{notice}");
+    }
+    // Testcontainers and similar programs wait for these exact words.
+    let id = broker.node.id;
+    tracing::info!(target: STARTED, "[BrokerServer id={id}] Transitioning from RECOVERY to RUNNING");
+    tracing::info!(target: STARTED, "[KafkaServer id={id}] started: Kafka Server started");
 }
 
 /// SIGHUP, from a closed terminal or a reload attempt, must not stop a broker.

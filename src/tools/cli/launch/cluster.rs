@@ -19,7 +19,7 @@ use clap::{Args, Subcommand};
 use dohle_base::disk::private;
 use dohle_command::admin_http;
 use dohle_command::connect::run_on;
-use dohle_command::terminal::{output, print_text, println_line};
+use dohle_command::terminal::{eprint_text, output, print_text, println_line};
 use dohle_platform::Process;
 use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};
@@ -562,6 +562,9 @@ fn serve(dir: &Path, nodes: &[Node], children: &mut Vec<Child>) -> Result<(), St
             return Ok(());
         }
         print_text(&banner(dir, nodes, started.elapsed()));
+        if let Some(notice) = crate::launch::BUILD_NOTICE {
+            eprint_text(&format!("note: {notice}\n"));
+        }
         let mut reported = BTreeSet::new();
         loop {
             tokio::select! {
