@@ -2,7 +2,7 @@
 # Writes a Debian package, a tarball and SHA256SUMS to target/packages. packages/release.sh builds all artifacts of a release.
 #
 #   packages/build.sh [x86_64 | aarch64]     compiles a static binary, by default for this machine
-#   packages/build.sh BINARY                 packages an existing binary of either architecture
+#   packages/build.sh BINARY                 packages an existing binary of either architecture, such as that of `cargo install`
 set -euo pipefail
 binary=
 [ ! -f "${1-}" ] || binary=$(realpath "$1")
@@ -36,8 +36,11 @@ tar --create --sort=name --owner=0 --group=0 --transform "s,^\\.,$name," --direc
 
 install -D -m 755 -t "$root/DEBIAN" packages/debian/{postinst,prerm,postrm}
 install -m 644 -t "$root/DEBIAN" packages/debian/conffiles
+# A dynamically linked binary does not start with a GNU C Library that is older than its newest symbol.
+glibc=$("${tool_prefix}objdump" --private-headers "$binary" | sed -n 's/.* GLIBC_\([0-9.]*\)$/\1/p' | sort --version-sort | tail -n 1)
 # For Debian, only a suffix with a tilde sorts before the release.
 sed -e "s/@VERSION@/${version/-/\~}/" -e "s/@ARCHITECTURE@/$debian_architecture/" \
+    -e "s/@LIBRARIES@/${glibc:+, libc6 (>= $glibc), libgcc-s1}/" \
     -e "s/@KIB@/$(du -sk --exclude=DEBIAN "$root" | cut -f1)/" packages/debian/control >"$root/DEBIAN/control"
 dpkg-deb --root-owner-group --build "$root" "$out/dohle_${version}_$debian_architecture.deb"
 rm -rf "$root"
