@@ -20,9 +20,9 @@ use crate::{binary, netns, paths};
 /// Programs that pages use, but that may not be installed.
 const PROGRAMS: &[&str] = &["curl", "kcat", "openssl", "keytool", "krb5kdc"];
 
-/// A stub for `cargo`. The binary under test is already built, so `cargo run --release` only starts it.
+/// A stub for `cargo`. The binary under test is already built, so `cargo run` only starts it.
 const CARGO: &str = r#"#!/bin/sh
-case "$1" in run) exec dohle;; install | test) exit 0;; esac
+case "$1 $2" in "run ") exec dohle;; "run --") shift 2; exec dohle "$@";; install* | test*) exit 0;; esac
 echo "cargo $*: not tried here" >&2; exit 1
 "#;
 
