@@ -20,8 +20,8 @@ const OMITTED: &[(&str, &[(&str, &str)])] = &[
         ],
     ),
     (
-        "it needs the binaries of two earlier releases",
-        &[("upgrading.md", "From 0.5.0 to 0.4.0")],
+        "it needs the binary of an earlier release",
+        &[("upgrading.md", "Rollback")],
     ),
     (
         "it needs a Redpanda cluster; its steps for the records are those of `migrate-with-link`",
@@ -50,12 +50,12 @@ const OMITTED: &[(&str, &[(&str, &str)])] = &[
     ),
 ];
 
-/// The pages of the manual by file name. The notes for a release are omitted, because their steps need the release before it.
+/// The pages of the manual by file name.
 fn pages() -> BTreeMap<String, String> {
     let files = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")).unwrap();
     let pages = files.map(Result::unwrap).filter_map(|file| {
         let name = file.file_name().into_string().unwrap();
-        let is_page = name.ends_with(".md") && !name.starts_with("upgrading-to-");
+        let is_page = name.ends_with(".md");
         is_page.then(|| (name, fs::read_to_string(file.path()).unwrap()))
     });
     pages.collect()
