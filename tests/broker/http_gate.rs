@@ -253,7 +253,7 @@ fn the_manual_lists_every_route() {
     let rows = methods.iter().map(|((path, class), methods)| {
         format!("| `{path}` | {} | {class} |\n", methods.join(", "))
     });
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/http-routes.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/config/http-routes.md");
     let page = std::fs::read_to_string(path).unwrap();
     let expected = format!(
         "{}{HEAD}{}",

@@ -1,9 +1,9 @@
-//! Kafka's metrics, under the names that Strimzi's and Confluent's dashboards query (`docs/kafka-metrics.md`).
+//! Kafka's metrics, under the names that Strimzi's and Confluent's dashboards query (`config/jmx-metrics.md`).
 //!
 //! State is read at scrape time. Everything else is counted from `metrics::events`, which the core emits only if this crate has connected a sink.
 //! That must happen before the node exists, so the crate is not a `Service`.
 //!
-//! Invariants: a name has Kafka's definition unless the manual lists a difference, and no value is a placeholder. A lock that events need is never held while one of
+//! Invariants: a name has Kafka's definition unless that file lists a difference, and no value is a placeholder. A lock that events need is never held while one of
 //! the core's is taken.
 
 mod aliases;

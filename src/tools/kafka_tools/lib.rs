@@ -1,7 +1,7 @@
 //! Drop-in replacements for Apache Kafka's tools, with the same flags, output and exit status, so that existing scripts keep working.
 //!
 //! The name under which the program is invoked, with or without `.sh`, selects the tool. Intentional differences are listed in
-//! `docs/command-line.md`.
+//! `config/kafka-tools.md`.
 
 mod acls;
 mod broker_api_versions;
