@@ -347,7 +347,7 @@ mod tests {
         let name = "(kafka-[a-z][a-z-]*)";
         let mention = Regex::new(&format!(r"{name}\.sh|`{name}[` ]|{name} --")).unwrap();
         let mut count = 0;
-        for page in pages.chain([root.join("README.md")]) {
+        for page in pages.chain([root.join("README.md"), root.join("config/kafka-tools.md")]) {
             let text = std::fs::read_to_string(&page).unwrap();
             for found in mention.captures_iter(&text) {
                 let name = found.iter().skip(1).flatten().next().unwrap().as_str();

@@ -1,4 +1,4 @@
-// Keeps the console's pages up to date; they also work without it. All data comes from the JSON routes in docs/console.md and is inserted as text.
+// Keeps the console's pages up to date; they also work without it. All data comes from the JSON routes in config/http-routes.md and is inserted as text.
 
 const EVERY_MS = 5000;
 const FINDINGS_EVERY_MS = 10000;
