@@ -73,6 +73,29 @@ fn the_index_names_every_page() {
     }
 }
 
+/// Reference tables belong in `config/`, and mechanisms in the README of their crate.
+#[test]
+fn the_manual_stays_within_its_word_limits() {
+    const MAX_PAGE_WORDS: usize = 3_200;
+    const MAX_TOTAL_WORDS: usize = 50_000;
+    let mut counts: Vec<(String, usize)> = pages()
+        .unwrap()
+        .into_iter()
+        .filter(|(name, _)| name.starts_with("docs/"))
+        .map(|(name, text)| (name, text.split_whitespace().count()))
+        .collect();
+    let total: usize = counts.iter().map(|(_, words)| words).sum();
+    counts.retain(|(_, words)| *words > MAX_PAGE_WORDS);
+    assert!(
+        counts.is_empty(),
+        "these pages have more than {MAX_PAGE_WORDS} words: {counts:?}"
+    );
+    assert!(
+        total <= MAX_TOTAL_WORDS,
+        "the manual has {total} words; the limit is {MAX_TOTAL_WORDS}"
+    );
+}
+
 #[test]
 fn options_on_a_page_are_taken_as_they_stand() {
     let dir = tempfile::tempdir().unwrap();
