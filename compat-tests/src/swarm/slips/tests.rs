@@ -42,8 +42,6 @@ const OMITTED: &[(&str, &[(&str, &str)])] = &[
         "its list is not a procedure",
         &[
             ("README.md", "The dohle manual"),
-            ("containers.md", "Files and scripts of Kafka's images"),
-            ("memory.md", "An example"),
             ("recovery.md", "How a topic is restored"),
             ("replicas.md", "Automatic rebalancing"),
         ],
