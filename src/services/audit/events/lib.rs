@@ -1,7 +1,7 @@
 //! The logic of the audit log: which events a request yields, which values are hidden, and how repeated events are summarized.
 //!
 //! This crate is pure. `server/node/clients/audit.rs` shares its queue between tasks, and `services/audit/service/` writes the queue out. The schema is documented in
-//! `docs/audit.md`.
+//! `config/audit-events.md`.
 
 pub mod changes;
 mod event;
