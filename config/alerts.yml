@@ -1,4 +1,4 @@
-# Prometheus alerting rules. docs/monitoring.md explains how to respond to each alert.
+# Prometheus alerting rules. config/alerts.md explains how to respond to each alert.
 # Partition alerts ignore nodes that have lost the quorum, because other brokers may have taken over their partitions. Separate alerts cover those nodes.
 # Cluster-wide alerts take the label cluster_uid from dohle_cluster_info. Nodes of releases without that metric are grouped by their other labels.
 # increase() misses an event before a node's first scrape, so some alerts also check the counters of recently started nodes.

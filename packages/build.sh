@@ -25,7 +25,7 @@ install -D -m 755 "$binary" "$root/usr/bin/dohle"
 "${tool_prefix}strip" --strip-debug "$root/usr/bin/dohle"
 install -D -m 644 packages/dohle.toml "$root/etc/dohle/dohle.toml"
 install -D -m 644 packages/dohle.service "$root/usr/lib/systemd/system/dohle.service"
-install -D -m 644 -t "$root/usr/share/doc/dohle" README.md SECURITY.md LICENSE packages/debian/copyright config/dohle.reference.toml config/metrics.md
+install -D -m 644 -t "$root/usr/share/doc/dohle" README.md SECURITY.md LICENSE packages/debian/copyright config/dohle.reference.toml config/*.md
 find docs -type f -exec install -D -m 644 {} "$root/usr/share/doc/dohle/{}" \;
 packages/dependencies.sh "$target" | install -m 644 /dev/stdin "$root/usr/share/doc/dohle/dependencies.tsv"
 packages/licenses.sh "$root/usr/share/doc/dohle"
