@@ -285,6 +285,7 @@ mod tests {
             description.contains(&format!("without partitions: {}", dir.path().display())),
             "{description}"
         );
+        assert!(description.contains("no data to recover"), "{description}");
         assert!(RecoveredNode::open(&config).is_err(), "one at a time");
         survivor.stand_alone().unwrap();
         let survivor = RecoveredNode::open(&config).unwrap();

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use dohle_base::types::NodeId;
+use dohle_controller::MetadataImage;
 use dohle_controller::salvage::PLACEHOLDER_PRINCIPAL;
 
 use super::RecoveredNode;
@@ -13,18 +15,45 @@ You may lose:
   * records that exist only on the other nodes. A partition whose replica on this node was out of sync has no leader until you run an
     unclean election (kafka-leader-election.sh --election-type unclean)
 If the other voters are only down or unreachable, start or reconnect them instead of using this command.
-After this command, do not start them with their current disks: they would continue as a separate cluster without this node. Give them
-empty disks, and keep the old ones until you have checked the records. The nodes then rejoin, and become voters once they have caught up.
+After this command, start the other survivors with their disks: they may have the only copies of some records. Give empty disks only to
+the lost nodes. If those returned with their old disks, they would continue as a separate cluster without this node.
 Until min.insync.replicas replicas are in sync, the newest records cannot be read, groups are blocked, and acks=all writes are rejected.";
 
 const CHECK_DISKS: &str =
     "If a disk is not mounted or is missing from log.dirs, correct that first.";
+
+const MAX_NAMED_PARTITIONS: usize = 20;
 
 fn listed(nodes: impl Iterator<Item = i32>) -> String {
     nodes
         .map(|node| node.to_string())
         .collect::<Vec<_>>()
         .join(", ")
+}
+
+/// Names the partitions whose records only other brokers have.
+fn describe_partitions_elsewhere(image: &MetadataImage, node: NodeId) -> Option<String> {
+    let (mut names, mut brokers) = (Vec::new(), BTreeSet::new());
+    for topic in image.topics() {
+        for (index, state) in topic.partitions() {
+            if !state.replicas.contains(&node) {
+                names.push(format!("{}-{}", topic.name, index.0));
+                brokers.extend(state.replicas.iter().map(|broker| broker.0));
+            }
+        }
+    }
+    let count = names.len();
+    if count > MAX_NAMED_PARTITIONS {
+        names.truncate(MAX_NAMED_PARTITIONS);
+        names.push(format!("and {} more", count - MAX_NAMED_PARTITIONS));
+    }
+    (count > 0).then(|| {
+        format!(
+            "Partitions without a replica on node {node}: {}. Their records are on these brokers, so keep any disks that they still have: {}.",
+            names.join(", "),
+            listed(brokers.into_iter())
+        )
+    })
 }
 
 impl RecoveredNode {
@@ -39,6 +68,8 @@ impl RecoveredNode {
             corrected.map(|path| format!("A flipped bit in {} can be corrected.", path.display())),
         );
         lines.extend(self.describe_membership());
+        lines.extend(self.describe_wrong_node());
+        lines.extend(describe_partitions_elsewhere(&self.history.draft.image, self.node));
         let adopted = self.adopt_logs(&mut self.history.draft.clone());
         if !adopted.is_empty() {
             lines.push("These partition directories are not in the metadata:".to_owned());
@@ -105,6 +136,23 @@ impl RecoveredNode {
             .collect()
     }
 
+    /// Only a warning: a new cluster starts from an empty disk, and an observer may be the only survivor.
+    fn describe_wrong_node(&self) -> Option<String> {
+        let node = self.node;
+        let has_others = self.config.ensemble_voters.iter().any(|voter| voter.node != node.0);
+        match &self.history.voters {
+            Some(voters) if !voters.contains(node) => Some(format!(
+                "Warning: node {node} is not a voter. If a voter has survived with the same change number, run this command only there. Otherwise, \
+                 give node {node} an ensemble.listener, and add that address to ensemble.voters on all nodes, so that they can connect to it."
+            )),
+            None if has_others && self.history.condition == Condition::Intact => Some(format!(
+                "Warning: node {node} has no data to recover. To recover a cluster, run this command on a node that still has its disk. If you \
+                 have already confirmed it here, empty this node's log directories before you start it."
+            )),
+            _ => None,
+        }
+    }
+
     /// A disk that is not mounted, or that was not restored, looks like an empty directory.
     fn describe_empty_directories(&self) -> Option<String> {
         let paths = self.logs.dirs().iter().map(|dir| dir.path());
@@ -169,5 +217,20 @@ impl RecoveredNode {
             ));
         }
         lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_controller::testing::{cluster_of, partition_of};
+
+    #[test]
+    fn partitions_without_a_local_replica_are_named() {
+        let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
+        partition_of(&mut image, &[2, 3], &[2, 3], 2);
+        let line = describe_partitions_elsewhere(&image, NodeId(1)).unwrap();
+        assert!(line.contains(": t-0.") && line.ends_with(": 2, 3."), "{line}");
+        assert_eq!(describe_partitions_elsewhere(&image, NodeId(2)), None);
     }
 }

@@ -209,7 +209,7 @@ impl RecoveredNode {
         Ok(report)
     }
 
-    /// Whether a broker that may keep its disk has a replica of `__transaction_state`. The other voters must return with empty disks.
+    /// Whether a broker that may keep its disk has a replica of `__transaction_state`. The other voters are assumed to be lost.
     fn has_other_coordinators(&self, image: &MetadataImage) -> bool {
         let mut voters: Vec<NodeId> = self
             .history
