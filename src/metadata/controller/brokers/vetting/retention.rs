@@ -3,7 +3,7 @@
 //! A leader's retention deletes records on all replicas, and any broker may have to lead after a failover. So a broker whose `Shortfall` deletes data is
 //! not only suspect: it also applies the others' value instead of its own. A dynamic config is the operator's explicit choice, and always applies.
 //!
-//! Only a broker that is new, whose own option has changed, or that a rolling restart has omitted, can fall short. One other broker's mistake therefore
+//! Only a broker that is new, whose own option has changed, or that a broker-by-broker change has omitted, can fall short. One other broker's mistake therefore
 //! never changes a correct broker.
 
 use minicbor::{Decode, Encode};
@@ -17,6 +17,7 @@ use super::probation::Probation;
 use crate::MetadataDelta;
 use crate::command::Command;
 use crate::image::{BrokerRegistration, MetadataImage};
+use crate::records::ConfigResourceType;
 use crate::records::services::{OpaqueRecord, ServiceRecord};
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::NodeId;
@@ -243,7 +244,8 @@ struct Voter {
     id: NodeId,
     /// The effective values.
     values: Values,
-    former: Values,
+    /// The deleting options and values that a restart, or a dynamic config for this broker, has replaced.
+    former: Vec<(String, String)>,
 }
 
 /// The brokers that have a say: all that are registered, except edge brokers and those on probation. A broker that is down keeps its say, so that a
@@ -266,6 +268,13 @@ impl Electorate {
             let (mut values, former) = published
                 .map(|own| (own.values, own.former.unwrap_or_default()))
                 .unwrap_or_default();
+            let mut former = Vec::from_iter(former);
+            let own_configs = image.configs(ConfigResourceType::Broker, &id.to_string());
+            for (option, value) in &values {
+                if options::deletes(option) && own_configs.get(option.as_str()).is_some() {
+                    former.push((option.clone(), value.clone()));
+                }
+            }
             if !values.is_empty() {
                 let mut names = Vec::from_iter(values.keys().cloned());
                 names.extend(compared().map(|rule| rule.0.to_owned()));
@@ -283,7 +292,7 @@ impl Electorate {
             Some(Voter {
                 id: NodeId::NONE,
                 values,
-                former: Values::new(),
+                former: Vec::new(),
             })
         };
         let is_inherited = established.is_empty();
@@ -328,11 +337,11 @@ impl Electorate {
         values
     }
 
-    /// Whether most other brokers had the value `own`, and have restarted with another. One broker alone may have lost a line of its file.
+    /// Whether most other brokers had the value `own`, and have replaced it. One broker alone may have lost a line of its file.
     fn has_omitted(&self, option: &str, id: NodeId, own: &str) -> bool {
         let others = self.voters.iter().filter(|voter| voter.id != id);
-        let changed = others.filter(|voter| voter.former.get(option).is_some_and(|old| old == own));
-        let changed = changed.count();
+        let is_own = |(name, old): &(String, String)| name == option && old == own;
+        let changed = others.filter(|voter| voter.former.iter().any(is_own)).count();
         changed > 1 && changed * 2 > self.votes(option, id).len()
     }
 

@@ -496,7 +496,7 @@ fn a_new_broker_needs_the_listeners_that_all_others_have_at_their_own_addresses(
 
 #[test]
 fn a_dynamic_config_is_the_operators_choice() {
-    let mut image = cluster(&[]);
+    let mut image = settled(3, &[]);
     let set = |image: &mut MetadataImage, broker: &str, value: &str| {
         let kind = ConfigResourceType::Broker;
         commit(
@@ -507,6 +507,7 @@ fn a_dynamic_config_is_the_operators_choice() {
     set(&mut image, "1", "5");
     assert_eq!(label(&image, 1), "none");
     set(&mut image, "1", "-1");
+    assert_eq!(label(&image, 3), "none");
     set(&mut image, "2", "-1");
     assert_eq!(applied(&image, 3), ["log.retention.ms=-1"]);
     set(&mut image, "", "5");
