@@ -108,6 +108,35 @@ fn a_returned_broker_deletes_redundant_strays_and_reports_the_others() {
 }
 
 #[test]
+fn explain_names_a_rollback_of_the_metadata() {
+    let mut cluster = crate::builder(&[], &[]).start().unwrap();
+    cluster.control().create_topic("older", 1, &[]).unwrap();
+    cluster.stop(1).unwrap();
+    let zab = dir_of(&cluster, 1).join("zab");
+    let files = || {
+        let paths = fs::read_dir(&zab).unwrap().map(|entry| entry.unwrap().path());
+        Vec::from_iter(paths.filter(|path| path.is_file()))
+    };
+    let old = Vec::from_iter(files().into_iter().map(|path| (fs::read(&path).unwrap(), path)));
+    cluster.restart(1).unwrap();
+    cluster.control().create_topic("t", 1, &[]).unwrap();
+    put(&cluster, "a", Some("1"));
+    cluster.stop(1).unwrap();
+    for path in files() {
+        if old.iter().all(|(_, kept)| *kept != path) {
+            fs::remove_file(path).unwrap();
+        }
+    }
+    for (bytes, path) in old {
+        fs::write(path, bytes).unwrap();
+    }
+    cluster.restart(1).unwrap();
+    let is_named = || Ok(explain(&cluster).contains("metadata was probably rolled back"));
+    wait::soon("the rollback is named", is_named).unwrap();
+    assert_eq!(strays(&cluster, 1).len(), 1);
+}
+
+#[test]
 fn an_old_copy_revives_no_deleted_key() {
     let mut cluster = three_brokers();
     let configs = [("cleanup.policy", "compact"), ("delete.retention.ms", "0")];

@@ -11,6 +11,8 @@ pub const TAG: i32 = 9510;
 #[serde(default)]
 pub struct Report {
     pub strays: Vec<StrayGroup>,
+    /// A stray belongs to a topic that the metadata neither has nor records as deleted.
+    pub shows_rollback: bool,
     /// The log directories that had `accept-lost-records`, and needed it.
     pub accepted_losses: Vec<String>,
     /// Some of the compacted partitions that the broker has copied again.
@@ -41,6 +43,17 @@ pub struct StrayGroup {
 
 /// Appends a broker's findings. Only those that need an action withdraw the all-clear.
 pub fn add(answer: &mut Answer, broker: i32, report: &Report) {
+    if report.shows_rollback {
+        answer.findings.push(Finding {
+            cause: format!("the cluster's metadata was probably rolled back: stray logs on broker {broker} may have acknowledged records"),
+            evidence: vec![
+                "the metadata lacks their topics, and has no trace of a deletion".to_owned(),
+                "this happens if a node starts from an old snapshot or backup while the nodes with newer metadata are down".to_owned(),
+            ],
+            next: "keep the strays on all brokers. To recover their records, copy them to a separate node, run `dohle log adopt` there, and copy the topics \
+                   back (see \"A topic's metadata\" in recovery.md). If a release before 0.6 deleted these topics, delete their strays instead".to_owned(),
+        });
+    }
     for group in &report.strays {
         answer.findings.push(explain_strays(broker, group));
         if group.reason != StrayReason::AwaitsReplicas {
@@ -74,7 +87,7 @@ pub fn add(answer: &mut Answer, broker: i32, report: &Report) {
 fn explain_strays(broker: i32, group: &StrayGroup) -> Finding {
     let (why, next) = match group.reason {
         StrayReason::MayHaveLostRecords => (
-            "they may have records that their partitions lack, because those were never committed, or were lost in an unclean election",
+            "they may have records that their partitions lack, because those were never committed, or were lost in an unclean election or by the rollback of a node to an old snapshot",
             "recover any records that you need, for example with `dohle log adopt` on a separate node, and delete the directories",
         ),
         StrayReason::UnknownPartition => (

@@ -20,7 +20,7 @@ use dohle_controller::kept_topics::PurgedTopic;
 use dohle_host::log_limit::LogLimit;
 use dohle_host::task::spawn_blocking;
 use dohle_log::{LogManager, ReplicaStore, Stray};
-use dohle_partition_driver::storage::storage_report::review_stray;
+use dohle_partition_driver::storage::storage_report::{review_stray, shows_rollback};
 use dohle_partition_logic::stray_check::Review;
 use dohle_partition_logic::truncation_check::LogEnd;
 
@@ -121,6 +121,13 @@ fn warn_of(store: &ReplicaStore, error: &io::Error) {
     }
 }
 
+fn warn_of_rollback() {
+    static LINES: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
+    if LINES.admit(Instant::now()).is_some() {
+        dohle_base::warn!("the cluster's metadata was probably rolled back: it has no trace of a topic that this broker stored. Keeping all stray logs; run `dohle explain`");
+    }
+}
+
 /// Blocks on the disk.
 fn find_candidates(
     logs: &LogManager,
@@ -128,10 +135,17 @@ fn find_candidates(
     ends: &Ends,
 ) -> BTreeMap<NodeId, Vec<Candidate>> {
     let (mut by_leader, mut reads) = (BTreeMap::<_, Vec<_>>::new(), 0);
-    for store in logs.stores().iter().filter(|store| store.dir().is_online()) {
+    let online = || logs.stores().iter().filter(|store| store.dir().is_online());
+    for store in online() {
         if let Err(error) = store.refresh_strays() {
             warn_of(store, &error);
         }
+    }
+    let keeps_all = shows_rollback(logs, image);
+    if keeps_all {
+        warn_of_rollback();
+    }
+    for store in online() {
         for stray in store.strays() {
             if stray
                 .topic_id
@@ -140,7 +154,8 @@ fn find_candidates(
                 erase(store, &stray);
                 continue;
             }
-            let Some(Review::Compare(leader, leader_epoch)) = review_stray(image, &stray) else {
+            let review = review_stray(image, &stray).filter(|_| !keeps_all);
+            let Some(Review::Compare(leader, leader_epoch)) = review else {
                 continue;
             };
             let end = match ends.get(&stray.path) {

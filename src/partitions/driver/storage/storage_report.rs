@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::Replicas;
 use dohle_controller::MetadataImage;
+use dohle_controller::topics::used_ids;
 use dohle_explain::storage::{Report, StrayGroup, StrayReason};
-use dohle_log::Stray;
+use dohle_log::{LogManager, Stray};
 use dohle_partition_logic::stray_check::{Review, review};
 
 const MAX_EXAMPLES: usize = 5;
@@ -16,12 +17,27 @@ pub fn review_stray(image: &MetadataImage, stray: &Stray) -> Option<Review> {
     Some(review(image, topic, stray.name.partition))
 }
 
+/// Whether the metadata has neither the stray's topic nor a trace of its deletion.
+fn is_of_lost_topic(image: &MetadataImage, stray: &Stray) -> bool {
+    stray.topic_id.is_some_and(|id| !used_ids::is_used(image, id))
+}
+
+/// Whether a stray shows that the cluster has lost committed metadata. Leader epochs may then have been used twice, so they cannot prove any stray
+/// redundant.
+pub fn shows_rollback(logs: &LogManager, image: &MetadataImage) -> bool {
+    let mut strays = logs.stores().iter().flat_map(|store| store.strays());
+    strays.any(|stray| is_of_lost_topic(image, &stray))
+}
+
 /// Names only the topics for which `is_visible` returns true.
 pub fn report(replicas: &Replicas, is_visible: &dyn Fn(&str) -> bool) -> Report {
-    let (image, mut report) = (replicas.cluster.metadata(), Report::default());
+    let image = replicas.cluster.metadata();
+    let keeps_all = shows_rollback(replicas.partitions.logs(), &image);
+    let mut report = Report { shows_rollback: keeps_all, ..Report::default() };
     let reason_of = |stray: &Stray| match review_stray(&image, stray) {
         None => StrayReason::MayHaveLostRecords,
         Some(Review::UnknownPartition) => StrayReason::UnknownPartition,
+        Some(_) if keeps_all => StrayReason::MayHaveLostRecords,
         Some(Review::Wait | Review::Compare(..)) => StrayReason::AwaitsReplicas,
     };
     for store in replicas.partitions.logs().stores() {
