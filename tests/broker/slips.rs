@@ -55,6 +55,21 @@ fn a_second_process_with_a_running_brokers_id_exits() {
 }
 
 #[test]
+fn explain_reports_another_cluster_at_a_fenced_brokers_address() {
+    let (voters, address) = (voters::<1>(), free_address());
+    let listeners = format!("node.id=2 listeners=PLAINTEXT://{address}");
+    let first = BrokerProcess::start(&voters);
+    let mut second = BrokerProcess::spawn(&format!("{listeners} {voters}"));
+    second.wait_for("/health/ready", " 200 ");
+    first.run("topics create orders --replicas 2", "created");
+    second.kill();
+    await_output(&first, "explain", "broker 2 is down");
+
+    let _alone = BrokerProcess::spawn(&listeners);
+    await_output(&first, "explain", "another cluster responds at the advertised address of broker 2");
+}
+
+#[test]
 fn explain_reports_a_shared_address_in_a_cluster_of_two() {
     let (voters, shared) = (voters::<1>(), free_address());
     let options = |id: i32, bound: &str| {

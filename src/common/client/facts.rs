@@ -15,6 +15,7 @@ mod legacy_clients;
 mod low_space;
 mod memory;
 mod options;
+pub(crate) mod other_cluster;
 mod partition;
 mod replication_limits;
 mod retention;

@@ -131,6 +131,7 @@ struct Link {
 struct Brokers {
     addresses: BTreeMap<i32, Address>,
     controller: Option<i32>,
+    cluster_id: Option<String>,
     /// The addresses came from a controller listener.
     are_controllers: bool,
 }
@@ -249,8 +250,7 @@ impl Client {
             let address = self.address_of(id).await?;
             match self.take_idle(Some(&address)) {
                 Some(link) => Ok(link),
-                None => self
-                    .connect(&address)
+                None => facts::other_cluster::connect(self, &address)
                     .await
                     .map_err(|error| error.of_broker(id)),
             }
@@ -414,6 +414,7 @@ impl Client {
             *self.brokers.lock() = Brokers {
                 addresses,
                 controller: (controller >= 0).then_some(controller),
+                cluster_id: response.cluster_id.as_deref().map(str::to_owned),
                 are_controllers,
             };
             Ok(response)

@@ -26,6 +26,8 @@ pub enum Obstacle {
     Unregistered,
     /// The error of a connection that the broker accepted, such as a failed TLS handshake or login.
     Handshake(String),
+    /// A broker with this other cluster id responds at the broker's address.
+    OtherCluster { address: String, cluster: String },
 }
 
 impl RunningNode {
@@ -50,6 +52,13 @@ impl RunningNode {
                 format!("node {id} is running, but its broker was unregistered"),
                 "an unregistered broker serves no partitions, and registers again only when it starts",
                 format!("stop node {id} if you meant to remove it, and otherwise restart it"),
+            ),
+            Obstacle::OtherCluster { address, cluster } => (
+                format!("another cluster responds at the advertised address of broker {id}: {address} belongs to cluster {cluster}"),
+                "clients that connect to this address may write records that this cluster never gets",
+                format!(
+                    "if that process is node {id}, it has bootstrapped its own cluster: copy any records that you need from it, correct its ensemble.voters, and restart it with empty log directories. Otherwise, correct advertised.listeners on broker {id}"
+                ),
             ),
             Obstacle::Handshake(error) => (
                 format!("cannot establish a connection to broker {id}: {error}"),
@@ -101,6 +110,17 @@ pub fn add_connection_error(id: i32, error: &str, findings: &mut [Finding]) {
         finding.evidence.push(error.to_owned());
         finding.next +=
             ". If the broker is running, check that this machine can reach its advertised address";
+    }
+}
+
+/// Qualifies the claim that a fenced broker is down. An open address is no proof, because it may be a proxy's.
+pub fn add_open_address(id: i32, address: &str, findings: &mut [Finding]) {
+    for finding in findings
+        .iter_mut()
+        .filter(|known| advises_restart(known, id))
+    {
+        finding.evidence.push(format!("a process accepts connections at {address}, so the broker may be running"));
+        finding.next += ". If it is running, do not restart it: its log reports why it is waiting to join the cluster";
     }
 }
 

@@ -8,12 +8,11 @@ use super::gaps::recorded;
 use super::tiers::is_enabled;
 use super::{failed_probe, number, soon, topic_configs};
 use crate::log_position::before_now;
-use crate::{Client, ClientError, To, When};
+use crate::{Client, ClientError, When};
 use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::types::TopicPartition;
 use dohle_explain::disk::{DirFacts, TopicFacts};
 use dohle_explain::probes::FailedProbe;
-use dohle_protocol::messages::DescribeClusterRequest;
 
 const WEEK_MS: i64 = 604_800_000;
 
@@ -73,20 +72,7 @@ async fn dirs_of(
             topics: topics.collect_map(),
         }
     });
-    let dirs = Vec::from_iter(dirs);
-    if dirs.iter().any(DirFacts::is_full) && is_in_another_cluster(client, broker).await {
-        let cause = "its advertised address belongs to a broker of another cluster";
-        return Err(ClientError::Other(cause.to_owned()));
-    }
-    Ok(dirs)
-}
-
-async fn is_in_another_cluster(client: &Client, broker: i32) -> bool {
-    let request = DescribeClusterRequest::default();
-    let own = client.call(To::Any, &request).await;
-    let theirs = client.call(To::Broker(broker), &request).await;
-    matches!((own, theirs), (Ok(own), Ok(theirs))
-        if own.error_code == 0 && theirs.error_code == 0 && own.cluster_id != theirs.cluster_id)
+    Ok(Vec::from_iter(dirs))
 }
 
 /// Collects the disk facts for a check of the whole cluster. Partition sizes are requested only if a disk is full. A user without permission gets an

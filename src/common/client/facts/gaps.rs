@@ -36,6 +36,11 @@ pub async fn with_gaps<T>(client: &Client, diagnosis: impl Future<Output = T>) -
     FAILED.scope(RefCell::default(), run).await
 }
 
+/// Whether this task is inside `with_gaps`.
+pub(super) fn is_diagnosing() -> bool {
+    FAILED.try_with(|_| ()).is_ok()
+}
+
 pub(super) fn target(to: To) -> String {
     match to {
         To::Broker(id) => format!("broker {id}"),

@@ -6,9 +6,10 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
+use super::other_cluster::other_cluster_id;
 use super::{failed_probe, send_query};
 use crate::connection::ConnectionError;
-use crate::{Client, ClientError, To};
+use crate::{Address, Client, ClientError, To, shown};
 use dohle_base::cold::join_all;
 use dohle_explain::Finding;
 use dohle_explain::broker::{BrokerFacts, State};
@@ -43,6 +44,24 @@ pub fn with_running_nodes<'a>(
             running::add_query_error(&reason, &mut findings);
             Vec::new()
         });
+        let absent = addresses_of_absent(client, brokers).await;
+        let probes = absent.unwrap_or_default().into_iter().map(|(id, address)| async move {
+            (id, shown(&address), occupant(client, &address).await)
+        });
+        for (id, address, found) in join_all(probes).await {
+            let is_fenced = |facts: &BrokerFacts| facts.id == id && facts.state == State::Fenced;
+            match found {
+                Some(Occupant::OtherCluster(cluster)) => {
+                    let obstacle = Obstacle::OtherCluster { address, cluster };
+                    nodes.push(RunningNode { id, obstacle });
+                }
+                Some(Occupant::Process) if brokers.iter().any(is_fenced) => {
+                    running::add_open_address(id, &address, &mut findings);
+                }
+                Some(Occupant::Process) | None => {}
+            }
+        }
+        let mut retries = Vec::new();
         let mut retries = Vec::new();
         for facts in brokers {
             if facts.state == State::Silent {
@@ -61,6 +80,48 @@ pub fn with_running_nodes<'a>(
         running::correct(&nodes, &mut findings);
         findings
     })
+}
+
+/// The registered addresses of those of `brokers` that are fenced or do not respond.
+async fn addresses_of_absent(client: &Client, brokers: &[BrokerFacts]) -> Option<Vec<(i32, Address)>> {
+    let mut absent = Vec::from_iter(brokers);
+    absent.retain(|facts| facts.state != State::Alive);
+    if absent.is_empty() {
+        return None;
+    }
+    let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
+    let described = timeout(RETRY_TIMEOUT, client.call(To::Any, &request)).await;
+    let mut addresses = Vec::new();
+    for broker in described.ok()?.ok()?.brokers {
+        let id = broker.broker_id.0;
+        if let Ok(port) = u16::try_from(broker.port)
+            && absent.iter().any(|facts| facts.id == id)
+        {
+            addresses.push((id, (broker.host.to_string(), port)));
+        }
+    }
+    Some(addresses)
+}
+
+/// The listener at an absent broker's address.
+enum Occupant {
+    /// Has this cluster id.
+    OtherCluster(String),
+    /// The broker itself, or a proxy.
+    Process,
+}
+
+/// The connection is not pooled, because requests for any broker would then use it.
+async fn occupant(client: &Client, address: &Address) -> Option<Occupant> {
+    let probe = async {
+        let mut link = client.connect(address).await?;
+        other_cluster_id(client, &mut link).await
+    };
+    match timeout(RETRY_TIMEOUT, probe).await.ok()? {
+        Ok(other) => Some(other.map_or(Occupant::Process, Occupant::OtherCluster)),
+        Err(ClientError::Connection { error: ConnectionError::Io(io), .. }) if io.kind() == ErrorKind::ConnectionReset => Some(Occupant::Process),
+        Err(error) => is_from_handshake(&error).then_some(Occupant::Process),
+    }
 }
 
 pub(super) async fn connection_error(client: &Client, id: i32) -> Option<(i32, ClientError)> {

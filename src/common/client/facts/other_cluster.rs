@@ -1,0 +1,36 @@
+//! Keeps a diagnosis from taking another cluster's broker for one of this cluster. Clusters with the same `cluster.id` cannot be told apart.
+
+use super::{gaps, soon};
+use crate::{Address, Client, ClientError, Link, shown};
+use dohle_protocol::messages::MetadataRequest;
+
+/// Connects to a broker. During a diagnosis, fails if another cluster responds, so that no probe uses the connection.
+pub(crate) async fn connect(client: &Client, address: &Address) -> Result<Link, ClientError> {
+    let mut link = client.connect(address).await?;
+    if gaps::is_diagnosing()
+        && let Some(other) = other_cluster_id(client, &mut link).await?
+    {
+        return Err(ClientError::Other(format!(
+            "{}: the address belongs to a broker of another cluster, {other}",
+            shown(address)
+        )));
+    }
+    Ok(link)
+}
+
+/// The cluster id at the other end of `link`, if both ids are known and differ.
+pub(super) async fn other_cluster_id(client: &Client, link: &mut Link) -> Result<Option<String>, ClientError> {
+    let own = client.brokers.lock().cluster_id.clone();
+    let own = own.filter(|id| !id.is_empty());
+    let (Some(own), Ok(version)) = (own, link.version::<MetadataRequest>()) else {
+        return Ok(None);
+    };
+    let request = MetadataRequest::default().with_topics(Some(Vec::new()));
+    let response = soon(async {
+        let response = link.connection.call(&request, version).await;
+        response.map_err(|error| link.failed(error))
+    });
+    let response = response.await?;
+    let theirs = response.cluster_id.as_deref().map(str::to_owned);
+    Ok(theirs.filter(|id| !id.is_empty() && *id != own))
+}
