@@ -7,10 +7,10 @@ use dohle_broker::membership::{Connection, Member, Membership, PeerAddress, Role
 use dohle_client::Client;
 use dohle_command::connect::Cluster;
 use dohle_command::terminal::output::{OutputArgs, Rows};
-use dohle_command::terminal::println_line;
+use dohle_command::terminal::{print_warning, println_line};
 use serde_json::json;
 
-use super::membership::rules::{VoterSet, caught_up};
+use super::membership::rules::{VoterSet, caught_up, drained_voter_warning};
 use super::membership::{self, MembershipError};
 
 #[derive(Debug, Args)]
@@ -145,6 +145,9 @@ async fn remove(
     };
     let after = voters.without(node)?;
     println_line(&format!("voters without node {node}: {after}"));
+    if let Some(warning) = drained_voter_warning(&cluster.members, member) {
+        print_warning(&warning);
+    }
     if dry_run {
         return Ok(());
     }

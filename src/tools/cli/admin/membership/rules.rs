@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use dohle_base::types::TopicPartition;
-use dohle_broker::membership::{Connection, Member, Membership, Role};
+use dohle_broker::membership::{BrokerState, Connection, Member, Membership, Role};
 use dohle_explain::listed;
 
 /// The number of partitions that an error names.
@@ -117,6 +117,21 @@ pub fn caught_up(cluster: &Membership, id: i32) -> Result<&Member, Obstacle> {
         Connection::UpToDate if member.directory_id.is_some() => Ok(member),
         Connection::UpToDate | Connection::CatchingUp => Err(Obstacle::Joining(id)),
     }
+}
+
+/// A warning if `removed` is a broker in service while a drained broker remains a voter. The operator has probably confused the two.
+pub fn drained_voter_warning(members: &[Member], removed: &Member) -> Option<String> {
+    let drained = members.iter().filter(|member| {
+        member.role != Role::Observer && member.broker == Some(BrokerState::AcceptsNoReplicas)
+    });
+    let drained = Vec::from_iter(drained.map(|member| member.id));
+    (removed.broker == Some(BrokerState::Ready) && !drained.is_empty()).then(|| {
+        format!(
+            "node {} is not drained, but the remaining voters include drained or cordoned brokers: {}. Stopping one of them may cost the quorum; check the id",
+            removed.id,
+            nodes(&drained)
+        )
+    })
 }
 
 /// The voters, and whether each one's vote currently counts.
@@ -232,6 +247,21 @@ mod tests {
         ] {
             assert_eq!(voters(states).with(9).is_ok(), is_allowed, "{states}");
         }
+    }
+
+    #[test]
+    fn removing_another_voter_than_the_drained_one_warns() {
+        let member = |id, state| Member {
+            id,
+            role: Role::Voter,
+            broker: Some(state),
+            ..Member::default()
+        };
+        let members = [member(2, BrokerState::Ready), member(3, BrokerState::AcceptsNoReplicas)];
+        let warning = drained_voter_warning(&members, &members[0]).unwrap();
+        assert!(warning.contains("brokers: node 3."), "{warning}");
+        assert_eq!(drained_voter_warning(&members, &members[1]), None);
+        assert_eq!(drained_voter_warning(&members[..1], &members[0]), None);
     }
 
     #[test]
