@@ -114,10 +114,16 @@ fn explain_names_a_rollback_of_the_metadata() {
     cluster.stop(1).unwrap();
     let zab = dir_of(&cluster, 1).join("zab");
     let files = || {
-        let paths = fs::read_dir(&zab).unwrap().map(|entry| entry.unwrap().path());
+        let paths = fs::read_dir(&zab)
+            .unwrap()
+            .map(|entry| entry.unwrap().path());
         Vec::from_iter(paths.filter(|path| path.is_file()))
     };
-    let old = Vec::from_iter(files().into_iter().map(|path| (fs::read(&path).unwrap(), path)));
+    let old = Vec::from_iter(
+        files()
+            .into_iter()
+            .map(|path| (fs::read(&path).unwrap(), path)),
+    );
     cluster.restart(1).unwrap();
     cluster.control().create_topic("t", 1, &[]).unwrap();
     put(&cluster, "a", Some("1"));

@@ -66,7 +66,11 @@ fn explain_reports_another_cluster_at_a_fenced_brokers_address() {
     await_output(&first, "explain", "broker 2 is down");
 
     let _alone = BrokerProcess::spawn(&listeners);
-    await_output(&first, "explain", "another cluster responds at the advertised address of broker 2");
+    await_output(
+        &first,
+        "explain",
+        "another cluster responds at the advertised address of broker 2",
+    );
 }
 
 #[test]

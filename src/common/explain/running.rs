@@ -27,7 +27,10 @@ pub enum Obstacle {
     /// The error of a connection that the broker accepted, such as a failed TLS handshake or login.
     Handshake(String),
     /// A broker with this other cluster id responds at the broker's address.
-    OtherCluster { address: String, cluster: String },
+    OtherCluster {
+        address: String,
+        cluster: String,
+    },
 }
 
 impl RunningNode {
@@ -54,7 +57,9 @@ impl RunningNode {
                 format!("stop node {id} if you meant to remove it, and otherwise restart it"),
             ),
             Obstacle::OtherCluster { address, cluster } => (
-                format!("another cluster responds at the advertised address of broker {id}: {address} belongs to cluster {cluster}"),
+                format!(
+                    "another cluster responds at the advertised address of broker {id}: {address} belongs to cluster {cluster}"
+                ),
                 "clients that connect to this address may write records that this cluster never gets",
                 format!(
                     "if that process is node {id}, it has bootstrapped its own cluster: copy any records that you need from it, correct its ensemble.voters, and restart it with empty log directories. Otherwise, correct advertised.listeners on broker {id}"
@@ -119,7 +124,9 @@ pub fn add_open_address(id: i32, address: &str, findings: &mut [Finding]) {
         .iter_mut()
         .filter(|known| advises_restart(known, id))
     {
-        finding.evidence.push(format!("a process accepts connections at {address}, so the broker may be running"));
+        finding.evidence.push(format!(
+            "a process accepts connections at {address}, so the broker may be running"
+        ));
         finding.next += ". If it is running, do not restart it: its log reports why it is waiting to join the cluster";
     }
 }

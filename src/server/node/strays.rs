@@ -124,7 +124,9 @@ fn warn_of(store: &ReplicaStore, error: &io::Error) {
 fn warn_of_rollback() {
     static LINES: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
     if LINES.admit(Instant::now()).is_some() {
-        dohle_base::warn!("the cluster's metadata was probably rolled back: it has no trace of a topic that this broker stored. Keeping all stray logs; run `dohle explain`");
+        dohle_base::warn!(
+            "the cluster's metadata was probably rolled back: it has no trace of a topic that this broker stored. Keeping all stray logs; run `dohle explain`"
+        );
     }
 }
 

@@ -69,7 +69,10 @@ impl RecoveredNode {
         );
         lines.extend(self.describe_membership());
         lines.extend(self.describe_wrong_node());
-        lines.extend(describe_partitions_elsewhere(&self.history.draft.image, self.node));
+        lines.extend(describe_partitions_elsewhere(
+            &self.history.draft.image,
+            self.node,
+        ));
         let adopted = self.adopt_logs(&mut self.history.draft.clone());
         if !adopted.is_empty() {
             lines.push("These partition directories are not in the metadata:".to_owned());
@@ -139,7 +142,11 @@ impl RecoveredNode {
     /// Only a warning: a new cluster starts from an empty disk, and an observer may be the only survivor.
     fn describe_wrong_node(&self) -> Option<String> {
         let node = self.node;
-        let has_others = self.config.ensemble_voters.iter().any(|voter| voter.node != node.0);
+        let has_others = self
+            .config
+            .ensemble_voters
+            .iter()
+            .any(|voter| voter.node != node.0);
         match &self.history.voters {
             Some(voters) if !voters.contains(node) => Some(format!(
                 "Warning: node {node} is not a voter. If a voter has survived with the same change number, run this command only there. Otherwise, \
@@ -230,7 +237,10 @@ mod tests {
         let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
         partition_of(&mut image, &[2, 3], &[2, 3], 2);
         let line = describe_partitions_elsewhere(&image, NodeId(1)).unwrap();
-        assert!(line.contains(": t-0.") && line.ends_with(": 2, 3."), "{line}");
+        assert!(
+            line.contains(": t-0.") && line.ends_with(": 2, 3."),
+            "{line}"
+        );
         assert_eq!(describe_partitions_elsewhere(&image, NodeId(2)), None);
     }
 }

@@ -19,7 +19,10 @@ pub(crate) async fn connect(client: &Client, address: &Address) -> Result<Link, 
 }
 
 /// The cluster id at the other end of `link`, if both ids are known and differ.
-pub(super) async fn other_cluster_id(client: &Client, link: &mut Link) -> Result<Option<String>, ClientError> {
+pub(super) async fn other_cluster_id(
+    client: &Client,
+    link: &mut Link,
+) -> Result<Option<String>, ClientError> {
     let own = client.brokers.lock().cluster_id.clone();
     let own = own.filter(|id| !id.is_empty());
     let (Some(own), Ok(version)) = (own, link.version::<MetadataRequest>()) else {

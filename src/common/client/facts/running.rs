@@ -45,9 +45,13 @@ pub fn with_running_nodes<'a>(
             Vec::new()
         });
         let absent = addresses_of_absent(client, brokers).await;
-        let probes = absent.unwrap_or_default().into_iter().map(|(id, address)| async move {
-            (id, shown(&address), occupant(client, &address).await)
-        });
+        let probes =
+            absent
+                .unwrap_or_default()
+                .into_iter()
+                .map(|(id, address)| async move {
+                    (id, shown(&address), occupant(client, &address).await)
+                });
         for (id, address, found) in join_all(probes).await {
             let is_fenced = |facts: &BrokerFacts| facts.id == id && facts.state == State::Fenced;
             match found {
@@ -83,7 +87,10 @@ pub fn with_running_nodes<'a>(
 }
 
 /// The registered addresses of those of `brokers` that are fenced or do not respond.
-async fn addresses_of_absent(client: &Client, brokers: &[BrokerFacts]) -> Option<Vec<(i32, Address)>> {
+async fn addresses_of_absent(
+    client: &Client,
+    brokers: &[BrokerFacts],
+) -> Option<Vec<(i32, Address)>> {
     let mut absent = Vec::from_iter(brokers);
     absent.retain(|facts| facts.state != State::Alive);
     if absent.is_empty() {
@@ -119,7 +126,10 @@ async fn occupant(client: &Client, address: &Address) -> Option<Occupant> {
     };
     match timeout(RETRY_TIMEOUT, probe).await.ok()? {
         Ok(other) => Some(other.map_or(Occupant::Process, Occupant::OtherCluster)),
-        Err(ClientError::Connection { error: ConnectionError::Io(io), .. }) if io.kind() == ErrorKind::ConnectionReset => Some(Occupant::Process),
+        Err(ClientError::Connection {
+            error: ConnectionError::Io(io),
+            ..
+        }) if io.kind() == ErrorKind::ConnectionReset => Some(Occupant::Process),
         Err(error) => is_from_handshake(&error).then_some(Occupant::Process),
     }
 }

@@ -19,7 +19,9 @@ pub fn review_stray(image: &MetadataImage, stray: &Stray) -> Option<Review> {
 
 /// Whether the metadata has neither the stray's topic nor a trace of its deletion.
 fn is_of_lost_topic(image: &MetadataImage, stray: &Stray) -> bool {
-    stray.topic_id.is_some_and(|id| !used_ids::is_used(image, id))
+    stray
+        .topic_id
+        .is_some_and(|id| !used_ids::is_used(image, id))
 }
 
 /// Whether a stray shows that the cluster has lost committed metadata. Leader epochs may then have been used twice, so they cannot prove any stray
@@ -33,7 +35,10 @@ pub fn shows_rollback(logs: &LogManager, image: &MetadataImage) -> bool {
 pub fn report(replicas: &Replicas, is_visible: &dyn Fn(&str) -> bool) -> Report {
     let image = replicas.cluster.metadata();
     let keeps_all = shows_rollback(replicas.partitions.logs(), &image);
-    let mut report = Report { shows_rollback: keeps_all, ..Report::default() };
+    let mut report = Report {
+        shows_rollback: keeps_all,
+        ..Report::default()
+    };
     let reason_of = |stray: &Stray| match review_stray(&image, stray) {
         None => StrayReason::MayHaveLostRecords,
         Some(Review::UnknownPartition) => StrayReason::UnknownPartition,

@@ -341,7 +341,9 @@ impl Electorate {
     fn has_omitted(&self, option: &str, id: NodeId, own: &str) -> bool {
         let others = self.voters.iter().filter(|voter| voter.id != id);
         let is_own = |(name, old): &(String, String)| name == option && old == own;
-        let changed = others.filter(|voter| voter.former.iter().any(is_own)).count();
+        let changed = others
+            .filter(|voter| voter.former.iter().any(is_own))
+            .count();
         changed > 1 && changed * 2 > self.votes(option, id).len()
     }
 

@@ -257,7 +257,10 @@ mod tests {
             broker: Some(state),
             ..Member::default()
         };
-        let members = [member(2, BrokerState::Ready), member(3, BrokerState::AcceptsNoReplicas)];
+        let members = [
+            member(2, BrokerState::Ready),
+            member(3, BrokerState::AcceptsNoReplicas),
+        ];
         let warning = drained_voter_warning(&members, &members[0]).unwrap();
         assert!(warning.contains("brokers: node 3."), "{warning}");
         assert_eq!(drained_voter_warning(&members, &members[1]), None);
