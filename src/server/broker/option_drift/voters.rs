@@ -158,7 +158,10 @@ fn missing_votes(inputs: &Inputs<'_>) -> Option<Difference> {
     let stopped = Ids::from_iter(missing.difference(&inputs.running).copied());
     let mut evidence = vec![voters_evidence(inputs)];
     let remedy = if is_growing && !stopped.is_empty() {
-        format!("start {}", nodes(&stopped))
+        format!(
+            "start {}. If a node is already running, its log reports why it cannot join",
+            nodes(&stopped)
+        )
     } else {
         evidence.push(FIXED_AT_BOOTSTRAP.to_owned());
         Vec::from_iter(missing.iter().map(|id| addition(inputs, *id))).join("; ")
