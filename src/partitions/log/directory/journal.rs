@@ -25,7 +25,7 @@ use crate::partition::flush::JournalPart;
 use dohle_base::disk::block_buffer::BlockBuffer;
 use dohle_base::disk::block_writer::{BLOCK_BYTES, BlockWriter};
 use dohle_base::disk::log_dir_storage::is_disk_full;
-use dohle_base::disk::storage::{OpenMode, Storage};
+use dohle_base::disk::storage::{FileSystem, OpenMode, Storage};
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::parallel::Pool;
 use dohle_base::types::{PartitionId, TopicId};
@@ -391,6 +391,11 @@ impl Journal {
     /// How full the active file is.
     pub fn filled_percent(&self) -> u64 {
         self.writing.lock().position() * 100 / self.capacity.max(1)
+    }
+
+    /// The file system of the journal's logs, or `None` if it cannot be synced as a whole.
+    pub fn file_system(&self) -> Option<Arc<dyn FileSystem>> {
+        self.storage.file_system(&self.dir).ok()
     }
 
     /// Returns the task that prepares a file. The task makes the file's name and full length durable, because a sync is cheap only if it changes no
