@@ -66,7 +66,6 @@ pub fn with_running_nodes<'a>(
             }
         }
         let mut retries = Vec::new();
-        let mut retries = Vec::new();
         for facts in brokers {
             if facts.state == State::Silent {
                 retries.push(connection_error(client, facts.id));
