@@ -10,6 +10,7 @@ pub(crate) mod client;
 mod clock;
 mod cluster;
 mod declared_access;
+mod https;
 mod model;
 mod network;
 mod node;

@@ -105,6 +105,7 @@ fn slip_tests() -> impl Iterator<Item = Test> {
         let is_listed = is_quick || PINNED_SLIPS.contains(&name.as_str()) || scenario.is_control();
         is_listed.then(|| Test {
             is_extended: !is_quick,
+            forbidden: scenario.missing(),
             ..Test::new(format!("slips::{name}"), move |_| {
                 slips::run(&scenario, 1).map(drop)
             })

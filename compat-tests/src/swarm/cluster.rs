@@ -2,7 +2,7 @@
 //!
 //! Each run has a loopback address of its own, so no other test can take the port of a stopped node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use dohle_testkit::process::log_tail;
-use dohle_testkit::wait;
+use dohle_testkit::{http, wait};
 use rand::{RngExt as _, rngs::StdRng};
 use rustix::process::Signal;
 
@@ -25,7 +25,7 @@ use super::plan::{Feature, Plan};
 use super::store::ObjectStore;
 use super::volume::{self, Volume};
 use super::workloads::{tables, zones};
-use super::{clock, declared_access, lock, now_ms};
+use super::{clock, declared_access, https, lock, now_ms};
 use crate::ensemble::Nodes;
 use crate::memory_load::cgroup::Cgroup;
 use crate::scenarios::security::certificates_for;
@@ -73,6 +73,8 @@ pub struct Cluster {
     /// Whether the producers, and whether the checks, use the secured listener that the careless operator adds.
     pub applications_log_in: AtomicBool,
     pub checks_log_in: AtomicBool,
+    /// The slots whose HTTP ports use TLS.
+    https_slots: Mutex<BTreeSet<u16>>,
     host: Ipv4Addr,
     nodes: Mutex<BTreeMap<u16, Node>>,
     pub store: ObjectStore,
@@ -100,6 +102,7 @@ impl Cluster {
             last_bootstrap_node: MAX_NODES,
             applications_log_in: false.into(),
             checks_log_in: false.into(),
+            https_slots: Mutex::default(),
             host: Ipv4Addr::new(127, b, c, d),
             nodes: Mutex::default(),
             namespaces: plan
@@ -192,6 +195,12 @@ impl Cluster {
                 .get_mut(&slot)
                 .expect("the slot has a node"),
         )
+    }
+
+    pub fn use_https(&self, slot: u16, is_used: bool) {
+        let mut slots = lock(&self.https_slots);
+        slots.remove(&slot);
+        slots.extend(is_used.then_some(slot));
     }
 
     pub fn bucket(&self) -> PathBuf {
@@ -543,6 +552,15 @@ impl Nodes for Cluster {
 
     fn http(&self, slot: u16) -> String {
         self.at(Port::Http, slot).to_string()
+    }
+
+    fn http_get(&self, slot: u16, path: &str) -> Result<String> {
+        let (address, within) = (self.at(Port::Http, slot), Duration::from_secs(10));
+        let has_tls = lock(&self.https_slots).contains(&slot);
+        match has_tls {
+            true => https::get(address, &self.dir.join("ca.pem"), path, within),
+            false => http::get(&address.to_string(), path, within),
+        }
     }
 
     fn switch(&self) -> Option<&Switch> {

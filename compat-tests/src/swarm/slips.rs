@@ -2,9 +2,11 @@
 //!
 //! `procedures` has the manual's steps as data, and `scenario` derives the slips from them. `trial` performs the steps on a cluster under load,
 //! `starts` starts a node wrongly, and `verdict` checks the outcome. `backups` has the steps of a restore, and `promises` checks the procedures
-//! during which clients may be unable to write.
+//! during which clients may be unable to write. `commands` runs the operator's commands, and `machines` installs releases and certificates.
 
 mod backups;
+mod commands;
+mod machines;
 mod procedures;
 mod promises;
 mod scenario;
@@ -49,6 +51,10 @@ pub fn run(scenario: &Scenario, seed: u64) -> Result<Vec<String>> {
 /// `names` is `all`, `random`, or a list of names, in which a name that ends with `/` selects a whole procedure.
 fn select(names: &str, options: &Options) -> Result<Vec<Scenario>> {
     let mut all = Scenario::all();
+    if let ("all" | "random", Err(error)) = (names, machines::older_binary()) {
+        eprintln!("running without the upgrade and the rollback: {error:#}");
+        all.retain(|scenario| scenario.missing().is_none());
+    }
     match names {
         "all" => {}
         "random" => {

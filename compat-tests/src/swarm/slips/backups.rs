@@ -47,9 +47,10 @@ impl Trial<'_> {
         Ok(())
     }
 
-    pub(super) fn lose_all_nodes(&mut self) -> Result<()> {
+    pub(super) fn lose_nodes(&mut self, nodes: &[u16]) -> Result<()> {
         self.note_backup_name();
-        let steps = [Act::Kill, Act::EraseDisks].map(|act| [1, 2, 3].map(|node| on(node, act)));
+        let steps =
+            [Act::Kill, Act::EraseDisks].map(|act| nodes.iter().map(move |node| on(*node, act)));
         steps
             .into_iter()
             .flatten()

@@ -2,6 +2,8 @@
 //!
 //! Commands and options have placeholders in braces, which `Trial::expand` defines. Nodes 1 to 3 are the first voters.
 
+mod credentials;
+mod migrations;
 mod options;
 mod recovery;
 
@@ -25,7 +27,15 @@ pub enum Act {
     Edit(&'static str),
     /// A rolling restart: `Edit` and `Restart` on nodes 1 to 3 in turn.
     Roll(&'static str),
+    /// Performs the acts on nodes 1 to 3 in turn, and then waits for the condition.
+    InTurn(&'static [Act], Option<Condition>),
+    /// Replaces the machine's binary. A running node keeps the one with which it has started.
+    Install(Release),
+    /// Writes files on the machine, as in `NAME=FIRST+SECOND`. The parts are files in the cluster's directory.
+    CopyFiles(&'static str),
     EraseDisks,
+    /// Deletes the `zab` directory.
+    LoseMetadata,
     /// Copies the first log directory to `{disks}/third`.
     CopyFirstDisk,
     /// Moves both log directories to `{disks}/service`.
@@ -38,6 +48,8 @@ pub enum Act {
     UnpackPartitions,
     /// Kills nodes 1 to 3, and erases their disks.
     LoseAllNodes,
+    /// The same for nodes 2 and 3.
+    LoseOtherNodes,
     /// Copies the bucket to `{dir}/earlier`.
     CopyBucket,
     /// Another program takes the node's client port, as if the machine had lost that address.
@@ -48,6 +60,13 @@ pub enum Act {
     Http(&'static str),
     Await(Condition),
     Clients(ClientChange),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Release {
+    Current,
+    /// The binary in `DOHLE_OLDER_BIN`.
+    Older,
 }
 
 /// In a migration, `Stop` and `Start` apply only to the producer of the mirror topic.
@@ -71,6 +90,10 @@ pub enum Condition {
     BackedUp,
     /// The source has all acknowledged offsets of the plain topic.
     SourceHasRecords,
+    /// This many seconds have passed since the operator last stopped a node.
+    StoppedFor(u64),
+    /// The command succeeds, and its output contains the words.
+    Prints(&'static str, &'static str),
 }
 
 /// What must hold after a slip. `promises` has the checks.
@@ -84,6 +107,8 @@ pub enum Promise {
     Restore,
     /// One of the two clusters has each record, and the operator is told of those that a promoted topic lacks.
     Migration,
+    /// The cluster keeps each record that it has acknowledged. If the clients return to a source that lacks any, the operator is told.
+    Failback,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,6 +147,8 @@ pub struct Procedure {
     pub promise: Promise,
     /// The number of nodes at the beginning.
     pub nodes: u16,
+    /// The release with which the nodes first start.
+    pub release: Release,
     /// The changes to every machine's file before the first start, as in `Edit`.
     pub options: &'static str,
     /// The events that lead to the procedure. They have no slips.
@@ -139,6 +166,7 @@ const THREE_NODES: Procedure = Procedure {
     also: &[],
     promise: Promise::Available,
     nodes: 3,
+    release: Release::Current,
     options: "",
     setup: &[],
     steps: &[],
@@ -159,6 +187,7 @@ const REMOVE_VOTER: &str = "dohle voters remove {id} --yes";
 pub const REPLACE: &str = "dohle brokers replace {id} --with 4 --yes";
 const DRAIN: &str = "dohle drain {id}";
 pub const UNREGISTER: &str = "kafka-cluster.sh unregister --id {id}";
+const CHECK_FILE: Act = Run("dohle check");
 const IN_SYNC: Act = Await(Condition::InSync);
 
 /// The lines that a single node lacks.
@@ -170,13 +199,22 @@ const ADD_SECURED_LISTENER: Act = Edit(
     authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer super.users=User:ANONYMOUS",
 );
 const USE_SECURED_LISTENER: Act = Edit("inter.broker.listener.name=SECURED");
+pub const STORE_LISTENERS: Act = Run(
+    "dohle configs set broker/{id} listeners=CLIENT://{client} listener.security.protocol.map=CLIENT:PLAINTEXT",
+);
 pub const MOVE_LISTENER: Act = Edit("listeners=CLIENT://{other-client}");
 pub const ADVERTISE_MOVED_LISTENER: Act = Edit("advertised.listeners=CLIENT://{other-client}");
 
 pub fn all() -> impl Iterator<Item = &'static Procedure> {
-    [PROCEDURES, options::PROCEDURES, recovery::PROCEDURES]
-        .into_iter()
-        .flatten()
+    [
+        PROCEDURES,
+        credentials::PROCEDURES,
+        migrations::PROCEDURES,
+        options::PROCEDURES,
+        recovery::PROCEDURES,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 const PROCEDURES: &[Procedure] = &[
@@ -257,6 +295,16 @@ const PROCEDURES: &[Procedure] = &[
         ..FOUR_NODES
     },
     Procedure {
+        name: "rebalance-on-request",
+        manual: ("replicas.md", &["Watch and control a rebalance"]),
+        setup: &[on(1, Run("dohle reassign move plain --to 1,2,3"))],
+        steps: &[
+            on(1, Run("dohle balance --pause --now")),
+            on(1, Run("dohle balance --resume")),
+        ],
+        ..FOUR_NODES
+    },
+    Procedure {
         name: "return-after-long-repair",
         manual: ("replicas.md", &["When a rebalance starts"]),
         setup: &[
@@ -313,6 +361,25 @@ const PROCEDURES: &[Procedure] = &[
         ..THREE_NODES
     },
     Procedure {
+        name: "override-stored-listener",
+        manual: ("recovery.md", &["A setting that locks you out"]),
+        setup: &[
+            on(2, STORE_LISTENERS),
+            on(2, Stop),
+            on(2, LoseAddress),
+            on(2, MOVE_LISTENER),
+            on(2, ADVERTISE_MOVED_LISTENER),
+        ],
+        steps: &[
+            on(2, Edit("dynamic.listener.configs.enable=false")),
+            on(2, Start),
+            on(2, Run("dohle configs reset broker/{id} listeners")),
+            on(2, Edit("dynamic.listener.configs.enable=")),
+            on(2, Restart),
+        ],
+        ..THREE_NODES
+    },
+    Procedure {
         name: "secure-replication",
         manual: (
             "securing-a-running-cluster.md",
@@ -351,6 +418,28 @@ const PROCEDURES: &[Procedure] = &[
             on(3, Stop),
             on(3, Start),
             on(3, IN_SYNC),
+        ],
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "upgrade",
+        manual: ("upgrading.md", &["Rolling upgrade"]),
+        release: Release::Older,
+        steps: &[
+            on(1, InTurn(&[Install(Release::Current), CHECK_FILE], None)),
+            on(1, Roll("")),
+        ],
+        ..THREE_NODES
+    },
+    // The older release does not know the option.
+    Procedure {
+        name: "roll-back",
+        manual: ("upgrading.md", &["Rollback", "From 0.5.0 to 0.4.0"]),
+        options: "log.deletion.grace.ms=86400000",
+        steps: &[
+            on(1, InTurn(&[Edit("log.deletion.grace.ms=")], None)),
+            on(1, InTurn(&[Install(Release::Older), CHECK_FILE], None)),
+            on(1, Roll("")),
         ],
         ..THREE_NODES
     },

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use dohle_testkit::wait;
@@ -26,7 +26,8 @@ const OUTAGE: Duration = Duration::from_secs(10);
 const WARM_UP: Duration = Duration::from_secs(3);
 
 /// The options that a node has only in the middle of a change, and the word that names each.
-const TRANSITIONAL_OPTIONS: [(&str, &str); 2] = [
+const TRANSITIONAL_OPTIONS: [(&str, &str); 3] = [
+    ("ensemble.tls.mode", "ensemble.tls.mode"),
     ("ensemble.secret.mode", "ensemble.secret"),
     ("ensemble.secret.alternate", "ensemble.secret"),
 ];
@@ -40,7 +41,7 @@ impl Trial<'_> {
     pub(super) fn change_clients(&self, change: ClientChange, machine: u16) {
         let shared = self.shared;
         let paused = shared.pause();
-        let is_migration = self.scenario.procedure.promise == Promise::Migration;
+        let is_migration = self.scenario.procedure.has_source();
         for topic in shared
             .topics
             .iter()
@@ -151,7 +152,8 @@ impl Trial<'_> {
     }
 
     pub(super) fn check_restore(&mut self) -> Result<()> {
-        let backup_time = self.backup_time.context("the setup takes no backup")?;
+        // A procedure without a backup may lose nothing.
+        let backup_time = self.backup_time.unwrap_or_else(Instant::now);
         self.shared.model().roll_back(backup_time, |_| true);
         // The records matter more than the diagnosis, so a missing name is reported last.
         let naming = self.check_naming();
@@ -223,6 +225,37 @@ impl Trial<'_> {
         })
     }
 
+    /// The number of the mirror topic's acknowledged records that the source lacks.
+    fn records_not_copied_back(&self) -> Result<usize> {
+        let topic = self.shared.topic(MIRRORED).context("no such topic")?;
+        let (mut source, mut count) = (Client::new(vec![self.cluster.address(SOURCE)]), 0);
+        for place in topic.places() {
+            let copied = self.record_ids(&mut source, topic, place)?;
+            let mut model = self.shared.model();
+            let writes = model.partition(place).writes.iter();
+            count += writes
+                .filter(|(id, write)| write.acknowledged.is_some() && !copied.contains(id))
+                .count();
+        }
+        Ok(count)
+    }
+
+    pub(super) fn check_failback(&mut self) -> Result<()> {
+        let has_returned = !self.shared.is_promoted.load(Ordering::Relaxed);
+        self.change_clients(ClientChange::Stop, 1);
+        self.check_naming()?;
+        self.correct()?;
+        self.check_names(|trial| {
+            let missing = trial.records_not_copied_back();
+            let description = format!("the source lacks records: {missing:?}");
+            let is_lacking = has_returned && !matches!(missing, Ok(0));
+            Vec::from_iter(is_lacking.then(|| Effect::new(description, &["link old"])))
+        })?;
+        self.forget_records_left_behind()?;
+        self.change_clients(ClientChange::Start, 1);
+        self.check_promises().context("after the failback")
+    }
+
     /// The effects of rolling restarts that the operator has left out, or has not performed on all nodes.
     pub(super) fn unfinished_changes(&self, serving: &[u16]) -> Vec<Effect> {
         let files = || serving.iter().map(|node| &self.launched[node]);
@@ -277,7 +310,7 @@ impl Trial<'_> {
             return false;
         };
         let step = self.scenario.procedure.steps[index];
-        matches!(step.act, Act::Run("dohle restore {choice-of-backup}"))
+        matches!(step.act, Act::Run(line) if line.starts_with("dohle restore") && !line.contains("--dry-run") && step.machine != SOURCE)
     }
 
     pub(super) fn unfinished_restore(&self, serving: &[u16], survey: &Survey) -> Vec<Effect> {

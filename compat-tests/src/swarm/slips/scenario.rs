@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use super::machines::older_binary;
 use super::procedures::{
-    self, Act, ClientChange, Procedure, Promise, REPLACE, SOURCE, Step, UNREGISTER, on,
+    self, Act, ClientChange, Procedure, Promise, REPLACE, Release, SOURCE, Step, UNREGISTER, on,
 };
 use super::starts::WrongStart;
 
@@ -14,7 +15,7 @@ pub enum Slip {
     /// The control: every step must succeed.
     None,
     Skip(usize),
-    /// A rolling restart omits the node.
+    /// A step for all nodes, such as a rolling restart, omits the node.
     SkipNode(usize, u16),
     Repeat(usize),
     SwapWithNext(usize),
@@ -40,6 +41,8 @@ impl Act {
         matches!(
             self,
             Self::Edit(_)
+                | Self::Install(_)
+                | Self::CopyFiles(_)
                 | Self::EraseDisks
                 | Self::CopyFirstDisk
                 | Self::MoveDisks
@@ -50,7 +53,10 @@ impl Act {
 
     /// Whether the act involves no running node. Repeating it changes nothing, and neither does the failure of another node.
     fn is_passive(self) -> bool {
-        self.changes_files() || matches!(self, Self::Await(_) | Self::Clients(_))
+        match self {
+            Self::InTurn(acts, None) => acts.iter().all(|act| act.is_passive()),
+            _ => self.changes_files() || matches!(self, Self::Await(_) | Self::Clients(_)),
+        }
     }
 
     fn depends_on_machine(self) -> bool {
@@ -58,13 +64,25 @@ impl Act {
             Self::Run(line) => {
                 line.contains("{local-") || line.contains("{disks}") || is_offline(line)
             }
-            Self::Await(_) | Self::Roll(_) | Self::Clients(_) => false,
+            Self::Await(_) | Self::Roll(_) | Self::InTurn(..) | Self::Clients(_) => false,
             _ => true,
         }
     }
 
     fn names_node(self) -> bool {
         matches!(self, Self::Run(line) if line.contains("{id}") || line.contains("{local-"))
+    }
+
+    /// The steps in which some nodes take their turns. There are none if the act involves only one node.
+    pub(super) fn turns(self, nodes: impl Iterator<Item = u16>) -> Vec<Step> {
+        let (acts, condition) = match self {
+            Self::Roll(options) => (vec![Self::Edit(options), Self::Restart], None),
+            Self::InTurn(acts, condition) => (acts.to_vec(), condition),
+            _ => return Vec::new(),
+        };
+        let turns = nodes.flat_map(|node| acts.iter().map(move |act| on(node, *act)));
+        let wait = condition.map(|condition| on(1, Self::Await(condition)));
+        turns.chain(wait).collect()
     }
 }
 
@@ -79,27 +97,27 @@ pub fn is_offline(line: &str) -> bool {
     commands.iter().any(|command| line.starts_with(command))
 }
 
-/// The steps of a rolling restart on some of the nodes.
-pub fn roll(options: &'static str, nodes: impl Iterator<Item = u16>) -> Vec<Step> {
-    let turn = |node| [on(node, Act::Edit(options)), on(node, Act::Restart)];
-    nodes.flat_map(turn).collect()
-}
-
 /// Whether one step only changes files, and the other does not run on that machine.
 fn are_independent(first: Step, second: Step) -> bool {
     first.machine != second.machine && (first.act.changes_files() || second.act.changes_files())
 }
 
 impl Procedure {
+    /// Whether the source runs from the beginning, and has the mirror topic.
+    pub(super) fn has_source(&self) -> bool {
+        matches!(self.promise, Promise::Migration | Promise::Failback)
+    }
+
     /// The nodes that run after the first `count` steps.
     pub(super) fn running_after(&self, count: usize) -> BTreeSet<u16> {
         let mut running = BTreeSet::from_iter(1..=self.nodes);
-        running.extend((self.promise == Promise::Migration).then_some(SOURCE));
+        running.extend(self.has_source().then_some(SOURCE));
         for step in self.setup.iter().chain(&self.steps[..count]) {
             match step.act {
                 Act::Start | Act::Launch => drop(running.insert(step.machine)),
                 Act::Stop | Act::Kill => drop(running.remove(&step.machine)),
                 Act::LoseAllNodes => running.clear(),
+                Act::LoseOtherNodes => running.retain(|node| *node == 1),
                 _ => {}
             }
         }
@@ -113,8 +131,8 @@ impl Procedure {
             others.find(|node| running.contains(node))
         };
         let mut slips = vec![Slip::Skip(index)];
-        if let Act::Roll(_) = step.act {
-            // The first node to restart, and the last.
+        if let Act::Roll(_) | Act::InTurn(..) = step.act {
+            // The first node, and the last.
             slips.extend([1, 3].map(|node| Slip::SkipNode(index, node)));
         }
         if !step.act.is_passive() && step.act != Act::Stop {
@@ -191,6 +209,16 @@ impl Scenario {
         format!("docs/{page}: {}{others}", headings.join("; "))
     }
 
+    /// Why the scenario cannot run here.
+    pub fn missing(&self) -> Option<String> {
+        let steps = self.procedure.steps.iter();
+        let mut turns = steps.flat_map(|step| step.act.turns(1..=1));
+        let needs_older = self.procedure.release == Release::Older
+            || turns.any(|step| step.act == Act::Install(Release::Older));
+        let error = older_binary().err().filter(|_| needs_older);
+        error.map(|error| format!("{error:#}"))
+    }
+
     pub fn is_control(&self) -> bool {
         self.slip == Slip::None
     }
@@ -214,12 +242,10 @@ impl Scenario {
         steps
     }
 
-    /// The turns of some nodes in the rolling restart at `index`.
+    /// The turns of some nodes in the step at `index`.
     fn turns(&self, index: usize, includes: impl Fn(u16) -> bool) -> Vec<Step> {
-        let Act::Roll(options) = self.procedure.steps[index].act else {
-            unreachable!("only a rolling restart can omit a node");
-        };
-        roll(options, (1..=3).filter(|node| includes(*node)))
+        let nodes = (1..=3).filter(|node| includes(*node));
+        self.procedure.steps[index].act.turns(nodes)
     }
 
     /// The correct steps from the slip on.

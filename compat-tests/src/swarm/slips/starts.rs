@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use rand::{SeedableRng as _, rngs::StdRng};
 use rustix::process::Signal;
 
-use super::procedures::{ADVERTISE_MOVED_LISTENER, Act, MOVE_LISTENER, on};
+use super::procedures::{ADVERTISE_MOVED_LISTENER, Act, MOVE_LISTENER, STORE_LISTENERS, on};
 use super::trial::{Trial, standard_lines};
 use crate::ensemble::Nodes as _;
 use crate::swarm::checks::{checked_replicas, eventually};
@@ -20,7 +20,6 @@ use crate::swarm::workloads::Producer;
 
 /// A key that the workloads never write.
 const DELETED_KEY: u64 = u64::MAX;
-const STORE_LISTENERS: &str = "dohle configs set broker/{id} listeners=CLIENT://{client} listener.security.protocol.map=CLIENT:PLAINTEXT";
 
 /// The parts of another node with which a node starts, while that node is running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -136,7 +135,7 @@ impl Trial<'_> {
     /// Prepares the slip before the procedure's setup, while the node is running.
     pub(super) fn prepare_start(&mut self, node: u16, start: WrongStart) -> Result<()> {
         match start {
-            WrongStart::StoredAddress => self.require(on(node, Act::Run(STORE_LISTENERS))),
+            WrongStart::StoredAddress => self.require(on(node, STORE_LISTENERS)),
             WrongStart::MissingJournal => {
                 // A broker uses its journal only for frequent writes. The load must last until the crash.
                 self.shared.is_busy.store(true, Ordering::Relaxed);

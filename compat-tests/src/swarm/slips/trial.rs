@@ -14,16 +14,15 @@ use anyhow::{Context as _, Result, bail, ensure};
 use dohle_testkit::process::log_tail;
 use dohle_testkit::{http, wait};
 use rustix::process::Signal;
-use serde_json::json;
 
 use super::procedures::{Act, CLUSTER_OPTIONS, Condition, Promise, SOURCE, Step, on};
-use super::scenario::{Scenario, Slip, is_offline, roll};
+use super::scenario::{Scenario, Slip};
 use crate::binary;
 use crate::ensemble::Nodes as _;
-use crate::swarm::client::{TIMEOUT, password};
-use crate::swarm::cluster::{self, Cluster, OTHER_PORT};
+use crate::swarm::client::TIMEOUT;
+use crate::swarm::cluster::{self, Cluster};
 use crate::swarm::model::Violation;
-use crate::swarm::node::{self, Port, copy_dir};
+use crate::swarm::node::{Port, copy_dir};
 use crate::swarm::plan::{Feature, Plan};
 use crate::swarm::topics::{MIRRORED, Topic};
 use crate::swarm::workloads::{self, Shared};
@@ -31,7 +30,7 @@ use crate::swarm::{Finish, lock};
 
 /// How long the operator waits for a step after a slip.
 const PATIENCE: Duration = Duration::from_secs(20);
-const MACHINES: u16 = 5;
+pub const MACHINES: u16 = 5;
 
 /// The options that only the test needs. No slip removes them, so no node falls back to a default port.
 const TEST_OPTIONS: &str = "http.listen={http} listener.security.protocol.map=CLIENT:PLAINTEXT inter.broker.listener.name=CLIENT
@@ -75,6 +74,8 @@ pub struct Trial<'a> {
     pub files: BTreeMap<u16, File>,
     /// The file with which each node was last started.
     pub launched: BTreeMap<u16, File>,
+    /// The binary with which each node was last started.
+    pub binaries: BTreeMap<u16, PathBuf>,
     /// The nodes that the operator has started and not stopped, with the length of their logs at the start.
     pub started: BTreeMap<u16, usize>,
     /// The nodes that the operator has stopped, and those whose disks the operator has erased.
@@ -95,7 +96,7 @@ pub struct Trial<'a> {
     pub backup_time: Option<Instant>,
     /// The cluster's directory in the bucket.
     pub backup_name: String,
-    patience: Duration,
+    pub patience: Duration,
 }
 
 /// Returns the messages that the operator has seen.
@@ -105,7 +106,7 @@ pub fn run(scenario: &Scenario, seed: u64, dir: &Path) -> Result<Vec<String>> {
         Feature::Tombstones,
         Feature::OldTimestamps,
     ];
-    let mirrored = (scenario.procedure.promise == Promise::Migration).then_some(Feature::Mirrored);
+    let mirrored = scenario.procedure.has_source().then_some(Feature::Mirrored);
     let plan = Plan {
         seed,
         features: features.into_iter().chain(mirrored).collect(),
@@ -145,6 +146,7 @@ impl<'a> Trial<'a> {
             scenario,
             files: BTreeMap::new(),
             launched: BTreeMap::new(),
+            binaries: BTreeMap::new(),
             started: BTreeMap::new(),
             stopped: BTreeSet::new(),
             erased: BTreeSet::new(),
@@ -161,6 +163,7 @@ impl<'a> Trial<'a> {
         cluster.note(&scenario.to_string());
         for node in (1..=MACHINES).chain([SOURCE]) {
             cluster.add(node)?;
+            trial.install(node, scenario.procedure.release)?;
             trial.edit(node, lines(cluster::OPTIONS).chain(lines(TEST_OPTIONS)))?;
             match (nodes, node) {
                 (1, 1) | (_, SOURCE) => trial.edit(node, lines(NODE_OPTIONS))?,
@@ -168,14 +171,15 @@ impl<'a> Trial<'a> {
             }
             trial.edit(node, lines(scenario.procedure.options))?;
         }
+        trial.create_peer_certificates()?;
         (1..=nodes).try_for_each(|node| trial.require(on(node, Act::Launch)))?;
         (1..=nodes).try_for_each(|node| cluster.wait_until_ready(node))?;
         trial.cluster_id = cluster.ensemble(1)?["cluster_id"].to_string();
         (1..=nodes).try_for_each(|node| trial.wait_for(node, Condition::InSync))?;
         match scenario.procedure.promise {
-            Promise::Migration => trial.require(on(SOURCE, Act::Start))?,
+            Promise::Migration | Promise::Failback => trial.require(on(SOURCE, Act::Start))?,
             Promise::Logins => {
-                trial.command(1, "DOHLE_PASSWORD=tester-secret dohle users set tester")?
+                trial.command(1, "DOHLE_PASSWORD=tester-secret dohle users set tester")?;
             }
             Promise::Available | Promise::Restore => {}
         }
@@ -217,6 +221,7 @@ impl<'a> Trial<'a> {
             Promise::Logins => self.check_logins()?,
             Promise::Restore => self.check_restore()?,
             Promise::Migration => self.check_migration()?,
+            Promise::Failback => self.check_failback()?,
         }
         self.check_panics()
     }
@@ -305,9 +310,9 @@ impl<'a> Trial<'a> {
         cluster.note(&format!("{step:?}"));
         cluster.check()?;
         match step.act {
-            Act::Start | Act::Launch if cluster.is_running(node) => {
-                self.run(node, &binary::dohle()?, "dohle.toml")
-            }
+            Act::Start | Act::Launch if cluster.is_running(node) => self
+                .run(node, &self.program(node, "dohle")?, "dohle.toml")
+                .map(drop),
             Act::Launch => self.launch(node, self.files[&node].clone()),
             Act::Start => {
                 self.launch(node, self.files[&node].clone())?;
@@ -337,9 +342,14 @@ impl<'a> Trial<'a> {
                 })
             }
             Act::Edit(options) => self.edit(node, lines(options)),
-            Act::Roll(options) => roll(options, 1..=3)
+            Act::Roll(_) | Act::InTurn(..) => step
+                .act
+                .turns(1..=3)
                 .into_iter()
                 .try_for_each(|step| self.perform(step)),
+            Act::Install(release) => self.install(node, release),
+            Act::CopyFiles(files) => self.copy_files(node, files),
+            Act::LoseMetadata => Ok(fs::remove_dir_all(self.disks(node).join("first/zab"))?),
             Act::EraseDisks => {
                 self.erased.insert(node);
                 // A running node creates new files meanwhile.
@@ -363,7 +373,8 @@ impl<'a> Trial<'a> {
             Act::BackUp => self.back_up(node),
             Act::Unpack => self.unpack(node),
             Act::UnpackPartitions => self.unpack_partitions(node),
-            Act::LoseAllNodes => self.lose_all_nodes(),
+            Act::LoseAllNodes => self.lose_nodes(&[1, 2, 3]),
+            Act::LoseOtherNodes => self.lose_nodes(&[2, 3]),
             Act::CopyBucket => self.copy_bucket(),
             Act::Clients(change) => {
                 self.change_clients(change, node);
@@ -378,7 +389,7 @@ impl<'a> Trial<'a> {
                 let [taken, closed] = [node, 99].map(|slot| cluster.at(Port::Client, slot));
                 Ok(cluster.network.forward(node, taken, closed)?)
             }
-            Act::Run(line) => self.command(node, &self.expand(line, step)?),
+            Act::Run(line) => self.command(node, &self.expand(line, step)?).map(drop),
             Act::Await(condition) => self.wait_for(node, condition),
         }
     }
@@ -389,6 +400,9 @@ impl<'a> Trial<'a> {
             .and_then(|all| all.split(',').next()?.strip_prefix("CLIENT://"));
         lock(&self.shared.listeners).extend(listener.map(|address| (node, address.to_owned())));
         self.launched.insert(node, file.clone());
+        let binary = self.cluster.with(node, |node| node.binary.clone());
+        self.binaries.insert(node, binary);
+        self.cluster.use_https(node, file.contains_key("http.tls"));
         let log = self
             .cluster
             .with(node, |node| node.configure(file).map(|()| node.log()))?;
@@ -463,6 +477,11 @@ impl<'a> Trial<'a> {
                 }),
                 Condition::BackedUp => self.is_backed_up(began),
                 Condition::SourceHasRecords => self.source_has_records(),
+                Condition::StoppedFor(seconds) => self.stopped_at.elapsed().as_secs() >= seconds,
+                Condition::Prints(line, words) => self
+                    .expand(line, on(node, Act::Run(line)))
+                    .and_then(|line| self.command(node, &line))
+                    .is_ok_and(|output| output.contains(words)),
             },
         )
     }
@@ -494,119 +513,5 @@ impl<'a> Trial<'a> {
         }
         let file = self.files[&node].clone();
         self.cluster.with(node, |node| node.configure(file))
-    }
-
-    /// Runs a command of the manual on a node's machine.
-    pub fn command(&self, machine: u16, line: &str) -> Result<()> {
-        let (variable, line) = match line.split_once(' ') {
-            Some((variable, rest)) if variable.contains('=') => (Some(variable), rest),
-            _ => (None, line),
-        };
-        let (program, arguments) = line.split_once(' ').context("no arguments")?;
-        let path = self.cluster.dir.join(program);
-        if !path.exists() {
-            std::os::unix::fs::symlink(fs::canonicalize(binary::dohle()?)?, &path)?;
-        }
-        let brokers = match machine {
-            SOURCE => vec![self.cluster.address(SOURCE)],
-            _ if program == "dohle" && line.contains("--command-config") => {
-                self.cluster.secured_bootstrap()
-            }
-            _ => self.cluster.bootstrap(),
-        };
-        let bootstrap = format!("--bootstrap-server {}", brokers.join(","));
-        let uses_http = ["drain", "link", "bucket"]
-            .iter()
-            .any(|name| arguments.starts_with(name));
-        let arguments = match program {
-            "dohle" if uses_http || is_offline(line) => format!("{arguments} --config dohle.toml"),
-            "dohle" | "kafka-cluster.sh" => format!("{arguments} {bootstrap}"),
-            _ => format!("{bootstrap} {arguments}"),
-        };
-        match variable {
-            Some(variable) => self.run(
-                machine,
-                Path::new("env"),
-                &format!("{variable} {} {arguments}", path.display()),
-            ),
-            None => self.run(machine, &path, &arguments),
-        }
-    }
-
-    fn run(&self, machine: u16, program: &Path, arguments: &str) -> Result<()> {
-        let dir = self.cluster.with(machine, |node| node.dir.clone());
-        let output = node::run(program, &dir, arguments, self.patience)?;
-        let printed = output.text.split_once('\n').unwrap_or_default().1;
-        lock(&self.printed).extend(printed.lines().map(str::to_owned));
-        ensure!(output.succeeded, "`{arguments}` fails: {}", printed.trim());
-        Ok(())
-    }
-
-    /// Replaces the placeholders. Those that begin with `local` read the files of the step's machine.
-    pub fn expand(&self, template: &str, step: Step) -> Result<String> {
-        let Some((before, rest)) = template.split_once('{') else {
-            return Ok(template.to_owned());
-        };
-        let (name, after) = rest.split_once('}').context("a brace is missing")?;
-        let at = |port, slot| self.cluster.at(port, slot).to_string();
-        let voters = |third| {
-            let [first, second, third] = [1, 2, third].map(|slot| at(Port::Ensemble, slot));
-            format!("1@{first},2@{second},3@{third}")
-        };
-        let value = match name {
-            "id" => step.node.to_string(),
-            "disks" => self.disks(step.machine).display().to_string(),
-            "dir" => self.cluster.dir.display().to_string(),
-            "source" => at(Port::Client, SOURCE),
-            "choice-of-backup" => self.choice_of_backup(),
-            "admin" | "rescue" | "tester" => {
-                let text = format!(
-                    "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-SHA-256\nsasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required username=\"{name}\" password=\"{}\";\n",
-                    password(name)
-                );
-                self.write(&format!("{name}.properties"), &text)?
-            }
-            "client" => at(Port::Client, step.node),
-            "other-client" => at(Port::Client, step.node + OTHER_PORT),
-            "http" => at(Port::Http, step.node),
-            "peer" => at(Port::Ensemble, step.node),
-            "voters" => voters(3),
-            "voters-with-3-moved" => voters(3 + OTHER_PORT),
-            "directory-id" => self.directory_id(step.node)?,
-            "local-directory-id" => self.directory_id(step.machine)?,
-            "local-controller-properties" => {
-                let text = "process.roles=controller\nnode.id={id}\nlog.dirs={disks}/first\ncontroller.listener.names=CONTROLLER\nlisteners=CONTROLLER://{peer}\n";
-                self.write("controller.properties", &self.expand(text, step)?)?
-            }
-            "local-move-plan" => self.write("move.json", &self.move_plan(step)?)?,
-            _ => bail!("unknown placeholder {name}"),
-        };
-        Ok(format!("{before}{value}{}", self.expand(after, step)?))
-    }
-
-    fn write(&self, name: &str, text: &str) -> Result<String> {
-        let path = self.cluster.dir.join(name);
-        fs::write(&path, text)?;
-        Ok(path.display().to_string())
-    }
-
-    fn directory_id(&self, node: u16) -> Result<String> {
-        let text = fs::read_to_string(self.disks(node).join("first/meta.properties"))?;
-        let id = text
-            .lines()
-            .find_map(|line| line.strip_prefix("directory.id="));
-        Ok(id.context("no directory id")?.to_owned())
-    }
-
-    /// Moves all replicas of the step's node to the first disk of the step's machine.
-    fn move_plan(&self, step: Step) -> Result<String> {
-        let first = self.expand("{disks}/first", step)?;
-        let partitions = self.cluster.client().metadata()?.partitions.clone();
-        let moves = partitions.iter().map(|((topic, index), state)| {
-            let dir = |node: &u16| if *node == step.node { &first } else { "any" };
-            let log_dirs: Vec<&str> = state.replicas.iter().map(dir).collect();
-            json!({"topic": topic, "partition": index, "replicas": state.replicas, "log_dirs": log_dirs})
-        });
-        Ok(json!({"version": 1, "partitions": Vec::from_iter(moves)}).to_string())
     }
 }

@@ -321,6 +321,7 @@ impl Trial<'_> {
         };
         let serving = Vec::from_iter(self.started.keys().copied().filter(|node| serves(*node)));
         effects.extend(self.unfinished_changes(&serving));
+        effects.extend(self.unfinished_installations(&serving));
         effects.extend(self.unfinished_restore(&serving, survey));
         let (voters, lagging) = (survey.voters(), survey.lagging());
         for node in voters.union(&lagging).copied() {

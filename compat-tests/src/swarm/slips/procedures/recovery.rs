@@ -1,19 +1,26 @@
-//! The procedures that back up, restore or migrate records. The checks restart the clients after a restore.
+//! The procedures that back up or restore records. The checks restart the clients after a restore.
 
 use super::Act::{self, *};
 use super::{ClientChange, Condition, IN_SYNC, Procedure, Promise, SOURCE, Step, THREE_NODES, on};
 
-const TIERED: &str = "remote.log.storage.system.enable=true remote.log.storage.url=file://{dir}/bucket remote.log.manager.task.interval.ms=500
+pub const TIERED: &str = "remote.log.storage.system.enable=true remote.log.storage.url=file://{dir}/bucket remote.log.manager.task.interval.ms=500
     remote.log.backup.interval.ms=1500 remote.log.owner.heartbeat.interval.ms=1000";
 const TIER_PLAIN: Step = on(
     1,
     Run("dohle topics alter plain --config remote.storage.enable=true"),
 );
-const STOP_CLIENTS: Step = on(1, Clients(ClientChange::Stop));
+pub const STOP_CLIENTS: Step = on(1, Clients(ClientChange::Stop));
 const BACKED_UP: Step = on(1, Await(Condition::BackedUp));
 const LOSE_ALL_NODES: Step = on(1, LoseAllNodes);
 const STANDALONE: Act = Run("dohle standalone --yes");
 const ELECT: Act = Run("kafka-leader-election.sh --election-type unclean --all-topic-partitions");
+const STANDALONE_AS_OWNER: Act = Run("dohle standalone --yes --take-over");
+/// The previous owner of the bucket has missed three heartbeats.
+const OWNER_IS_SILENT: Step = on(1, Await(Condition::StoppedFor(6)));
+/// Two backup intervals and 30 seconds.
+const BACKUP_IS_SILENT: Step = on(1, Await(Condition::StoppedFor(35)));
+const GRACE_PERIOD: &str = "log.deletion.grace.ms=86400000";
+const DELETE_PLAIN: Step = on(1, Run("dohle topics delete plain"));
 const RESUME_RETENTION: Step = on(1, Run("dohle retention resume --yes"));
 
 const RESTORE: Procedure = Procedure {
@@ -71,6 +78,97 @@ pub const PROCEDURES: &[Procedure] = &[
             RESUME_RETENTION,
         ],
         reset: &[LOSE_ALL_NODES],
+        ..RESTORE
+    },
+    Procedure {
+        name: "restore-node-backup-as-owner",
+        manual: (
+            "recovery.md",
+            &["All nodes, with a node's backup", "After a restore"],
+        ),
+        options: TIERED,
+        setup: &[
+            TIER_PLAIN,
+            on(1, IN_SYNC),
+            on(1, Stop),
+            on(1, BackUp),
+            on(1, Start),
+            STOP_CLIENTS,
+            BACKED_UP,
+            LOSE_ALL_NODES,
+        ],
+        steps: &[
+            on(1, Unpack),
+            OWNER_IS_SILENT,
+            on(1, STANDALONE_AS_OWNER),
+            on(1, Start),
+            on(1, ELECT),
+            on(2, Start),
+            on(3, Start),
+            RESUME_RETENTION,
+        ],
+        reset: &[LOSE_ALL_NODES],
+        ..RESTORE
+    },
+    Procedure {
+        name: "restore-bucket-as-owner",
+        manual: (
+            "recovery.md",
+            &["All nodes, with the bucket", "After a restore"],
+        ),
+        options: TIERED,
+        setup: &[
+            TIER_PLAIN,
+            BACKED_UP,
+            STOP_CLIENTS,
+            LOSE_ALL_NODES,
+            BACKUP_IS_SILENT,
+        ],
+        steps: &[
+            on(1, Run("dohle restore --take-over {choice-of-backup}")),
+            on(1, Start),
+            on(2, Start),
+            on(3, Start),
+            RESUME_RETENTION,
+        ],
+        reset: &[LOSE_ALL_NODES, BACKUP_IS_SILENT],
+        ..RESTORE
+    },
+    // The survivor was in sync, so the procedure may lose nothing.
+    Procedure {
+        name: "recover-majority",
+        manual: (
+            "recovery.md",
+            &["A majority of the voters", "After a restore"],
+        ),
+        also: &[("cluster.md", "Lose two of three voters")],
+        options: TIERED,
+        setup: &[
+            TIER_PLAIN,
+            STOP_CLIENTS,
+            on(1, IN_SYNC),
+            on(1, LoseOtherNodes),
+        ],
+        steps: &[
+            on(1, Stop),
+            OWNER_IS_SILENT,
+            on(1, STANDALONE_AS_OWNER),
+            on(1, Start),
+            on(2, Start),
+            on(3, Start),
+            RESUME_RETENTION,
+        ],
+        reset: &[on(1, LoseOtherNodes)],
+        ..RESTORE
+    },
+    Procedure {
+        name: "recover-metadata",
+        manual: ("recovery.md", &["The metadata", "After a restore"]),
+        also: &[("recovery.md", "The retention hold")],
+        nodes: 1,
+        setup: &[STOP_CLIENTS, on(1, Stop), on(1, LoseMetadata)],
+        steps: &[on(1, STANDALONE), on(1, Start), RESUME_RETENTION],
+        reset: &[on(1, Stop)],
         ..RESTORE
     },
     Procedure {
@@ -139,7 +237,7 @@ pub const PROCEDURES: &[Procedure] = &[
             ),
             on(SOURCE, Start),
             on(SOURCE, Await(Condition::SourceHasRecords)),
-            on(1, Run("dohle topics delete plain")),
+            DELETE_PLAIN,
             on(
                 1,
                 Run("dohle link create restored --from {source} --topics plain --without-access"),
@@ -157,32 +255,41 @@ pub const PROCEDURES: &[Procedure] = &[
         ],
         ..RESTORE
     },
-    // The source is another dohle node. The file of the last broker to start is a copy of the source's.
     Procedure {
-        name: "migrate-with-link",
-        manual: (
-            "migrating.md",
-            &[
-                "1. Start dohle next to Kafka",
-                "2. Create the link",
-                "3. Move the clients",
-            ],
-        ),
-        promise: Promise::Migration,
+        name: "restore-deleted-topic",
+        manual: ("recovery.md", &["A topic"]),
+        options: GRACE_PERIOD,
+        setup: &[STOP_CLIENTS, DELETE_PLAIN],
+        steps: &[on(1, Run("dohle topics restore plain"))],
+        ..RESTORE
+    },
+    Procedure {
+        name: "restore-emptied-topic",
+        manual: ("recovery.md", &["A topic"]),
+        options: GRACE_PERIOD,
         setup: &[
-            on(3, Stop),
-            on(3, Edit("advertised.listeners=CLIENT://{source}")),
-        ],
-        steps: &[
-            on(3, Edit("advertised.listeners=CLIENT://{client}")),
-            on(3, Start),
-            on(1, Run("dohle link create old --from {source}")),
             STOP_CLIENTS,
-            on(1, Run("dohle link promote old")),
-            on(1, Clients(ClientChange::Start)),
-            on(1, Run("dohle link delete old")),
+            on(1, Run("dohle topics truncate plain --yes")),
         ],
-        reset: &[on(3, Stop)],
-        ..THREE_NODES
+        steps: &[on(1, Run("dohle topics restore plain --replace --yes"))],
+        ..RESTORE
+    },
+    Procedure {
+        name: "restore-recreated-topic",
+        manual: (
+            "recovery.md",
+            &["A topic", "Keep the records of a recreated topic"],
+        ),
+        options: GRACE_PERIOD,
+        setup: &[
+            STOP_CLIENTS,
+            DELETE_PLAIN,
+            on(
+                1,
+                Run("dohle topics create plain --partitions 5 --config cleanup.policy=delete"),
+            ),
+        ],
+        steps: &[on(1, Run("dohle topics restore plain --merge --yes"))],
+        ..RESTORE
     },
 ];
