@@ -2,11 +2,13 @@
 # Tests a rolling upgrade from the previous release, and a rollback to it.
 #
 #   compat-tests/upgrade.sh [REVISION | BINARY]     the older release; by default $PREVIOUS_RELEASE below
+#   compat-tests/upgrade.sh --print-binary          only builds that default, and prints its path
 #
 # A revision is built from git, once: its binary is kept in target/previous-release. DOHLE_BIN names the newer binary, as in all tests.
 set -euo pipefail
 readonly PREVIOUS_RELEASE=4dd2aaf1
 older=${1:-$PREVIOUS_RELEASE}
+[ "$older" != --print-binary ] || older=$PREVIOUS_RELEASE
 [ ! -f "$older" ] || older=$(realpath "$older")
 cd "$(dirname "$0")/.."
 work=$PWD/target/previous-release
@@ -28,6 +30,10 @@ if [[ $older != /* ]]; then
     fi
 fi
 [ -x "$older" ] || die "$older is not executable"
+if [ "${1:-}" = --print-binary ]; then
+    echo "$older"
+    exit
+fi
 
 skip=()
 if [[ $("$older" config) == *remote.log.storage.url* ]]; then

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::procedures::{SOURCE, Step};
 use super::scenario::is_offline;
-use super::trial::Trial;
+use super::trial::{MACHINES, Trial};
 use crate::ensemble::Nodes as _;
 use crate::swarm::client::password;
 use crate::swarm::cluster::OTHER_PORT;
@@ -42,7 +42,7 @@ impl Trial<'_> {
             _ => self.cluster.bootstrap(),
         };
         let bootstrap = format!("--bootstrap-server {}", brokers.join(","));
-        let uses_http = ["balance", "bucket", "drain", "link"]
+        let uses_http = ["balance", "bucket", "drain", "link", "tables take-over"]
             .iter()
             .any(|name| arguments.starts_with(name));
         let arguments = match program {
@@ -86,11 +86,12 @@ impl Trial<'_> {
             "dir" => self.cluster.dir.display().to_string(),
             "source" => at(Port::Client, SOURCE),
             "choice-of-backup" => self.choice_of_backup(),
+            "more-partitions" => (MACHINES + 1).to_string(),
             "source-http" => at(Port::Http, SOURCE),
             "schema" => self.write("schema.avsc", r#"{"type": "string"}"#)?,
             "admin" | "alice" | "rescue" | "tester" => {
                 let text = format!(
-                    "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-SHA-256\nsasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required username=\"{name}\" password=\"{}\";\nssl.truststore.type=PEM\nssl.truststore.location={}\n",
+                    "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=SCRAM-SHA-256\nsasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required username=\"{name}\" password=\"{}\";\nbasic.auth.credentials.source=SASL_INHERIT\nssl.truststore.type=PEM\nssl.truststore.location={}\n",
                     password(name),
                     self.cluster.dir.join("ca.pem").display()
                 );

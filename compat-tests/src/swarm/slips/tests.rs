@@ -12,31 +12,13 @@ const OMITTED: &[(&str, &[(&str, &str)])] = &[
     (
         "its commands are meant to discard data, and say what they discard",
         &[
-            ("cluster.md", "Lose two of three voters"),
             ("recovery.md", "Records that are damaged on every replica"),
             ("recovery.md", "An object in the bucket"),
-            ("recovery.md", "A majority of the voters"),
-            ("recovery.md", "The retention hold"),
         ],
-    ),
-    (
-        "it needs the binaries of two earlier releases",
-        &[("upgrading.md", "From 0.5.0 to 0.4.0")],
-    ),
-    (
-        "it needs a Redpanda cluster; its steps for the records are those of `migrate-with-link`",
-        &[("migrating.md", "Migrate from Redpanda")],
     ),
     (
         "its steps only start and stop applications, and change neither cluster",
         &[("migrating.md", "Migrate without copying")],
-    ),
-    (
-        "it turns on `http.tls`, and the checks read the nodes' status pages without TLS",
-        &[(
-            "securing-a-running-cluster.md",
-            "Clients of the schema registry",
-        )],
     ),
     (
         "its list is not a procedure",
@@ -105,10 +87,13 @@ fn each_procedure_has_its_headings_and_commands_in_the_manual() {
                 ![
                     "plain",
                     "compacted",
+                    "alice",
                     "rescue",
+                    "listeners",
                     "--to",
                     "--yes",
                     "--command-config",
+                    "--schema-registry",
                 ]
                 .contains(word)
                     && !word.contains(['{', ',', '=', '/'])
@@ -148,6 +133,15 @@ fn each_section_with_steps_is_a_procedure_or_is_omitted_for_a_reason() {
         remaining.is_empty(),
         "add these sections to PROCEDURES, or to OMITTED: {remaining:#?}"
     );
+}
+
+#[test]
+fn readme_lists_each_procedure() {
+    let readme = include_str!("../../../README.md");
+    for procedure in procedures::all() {
+        let name = format!("`{}`", procedure.name);
+        assert!(readme.contains(&name), "the README lacks {name}");
+    }
 }
 
 #[test]

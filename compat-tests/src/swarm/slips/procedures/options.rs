@@ -57,9 +57,18 @@ pub const PROCEDURES: &[Procedure] = &[
             on(
                 1,
                 Run(
-                    "dohle configs set topic/plain remote.storage.enable=true local.retention.ms=1000",
+                    "dohle topics alter plain --config remote.storage.enable=true --config local.retention.ms=1000",
                 ),
             ),
+        ],
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "alter-topic",
+        manual: ("everyday-tasks.md", &["Raise retention", "Add partitions"]),
+        steps: &[
+            on(1, Run("dohle topics alter plain -c retention.ms=60d")),
+            on(1, Run("dohle topics alter plain -p {more-partitions}")),
         ],
         ..THREE_NODES
     },

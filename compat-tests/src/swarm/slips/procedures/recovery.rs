@@ -196,6 +196,36 @@ pub const PROCEDURES: &[Procedure] = &[
         ..RESTORE
     },
     Procedure {
+        name: "take-table-over",
+        manual: ("recovery.md", &["Take the tables over", "After a restore"]),
+        also: &[("iceberg.md", "Quick start")],
+        options: TIERED,
+        setup: &[
+            on(
+                1,
+                Run(
+                    "dohle configs set topic/plain iceberg.enable=true iceberg.commit.interval.ms=700",
+                ),
+            ),
+            STOP_CLIENTS,
+            BACKED_UP,
+            on(1, LoseOtherNodes),
+            on(1, Stop),
+            OWNER_IS_SILENT,
+            on(1, STANDALONE),
+            on(1, Start),
+            on(2, Start),
+            on(3, Start),
+            on(3, IN_SYNC),
+        ],
+        steps: &[
+            on(1, Run("dohle bucket take-over --yes")),
+            on(1, Run("dohle tables take-over plain --yes")),
+            RESUME_RETENTION,
+        ],
+        ..RESTORE
+    },
+    Procedure {
         name: "adopt-strays",
         manual: ("recovery.md", &["A topic's metadata"]),
         nodes: 1,
