@@ -479,4 +479,21 @@ fn a_rolling_restart_that_omitted_a_broker_is_reported() {
     with([both, &named("PLAINTEXT"), both]).assert_reports(&[]);
     with([both, &named("SASL_PLAINTEXT"), both])
         .assert_reports(&["~inter.broker.listener.name differs => all brokers"]);
+    let nearby = "replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector";
+    with([nearby, nearby, ""]).assert_reports(&["~replica.selector.class differs => all brokers"]);
+    with(["http.tls=true", "", ""]).assert_reports(&["~http.tls differs => all brokers"]);
+}
+
+#[test]
+fn mixed_releases_are_reported() {
+    let current = NodeOptions::of(&config(""), Uuid::nil());
+    let mut older = current.clone();
+    older.values.remove(uniform::RELEASE);
+    let compare = |second: &NodeOptions| {
+        let nodes = [(NodeId(1), current.clone()), (NodeId(2), second.clone())];
+        uniform::mixed_releases(&nodes.into())
+    };
+    assert_eq!(compare(&current), None);
+    let evidence = compare(&older).unwrap().evidence;
+    assert_eq!(evidence[1], "a release before 0.6.0 on node 2");
 }
