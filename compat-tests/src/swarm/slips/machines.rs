@@ -80,7 +80,7 @@ impl Trial<'_> {
         }
         if BTreeSet::from_iter(serving.iter().map(|node| &self.binaries[node])).len() > 1 {
             let description = "the nodes run different releases".to_owned();
-            effects.push(Effect::new(description, &["version", "release"]));
+            effects.push(Effect::new(description, &["different releases"]));
         }
         effects
     }

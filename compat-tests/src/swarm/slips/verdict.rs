@@ -37,13 +37,14 @@ const BALANCER_WAIT: Duration = Duration::from_secs(25);
 const RETENTION_WAIT: Duration = Duration::from_millis(1500);
 
 /// A node that was started correctly and does not serve must report why it exits, or which of these states it is in.
-const REFUSALS: [&str; 6] = [
+const REFUSALS: [&str; 7] = [
     "dohle: ",
     "the node stops",
     "waiting to join",
     "lost the quorum",
     "unregistered",
     "node.id",
+    "dynamic.listener.configs.enable",
 ];
 
 /// The cluster's state, as a node with a quorum reports it.
@@ -183,7 +184,19 @@ impl Trial<'_> {
         self.cluster.note("checks");
         self.check_quorum()?;
         self.check_writes()?;
+        self.forget_closed_listeners();
         checks::safety(self.shared, &mut self.cluster.client())
+    }
+
+    /// A node that cannot open its listener still replicates, but its replicas cannot be read until its next start.
+    fn forget_closed_listeners(&self) {
+        for &node in self.started.keys() {
+            let complaints = self.complaints(node).unwrap_or_default();
+            let is_closed = |line: &String| line.contains("cannot open new listener");
+            if complaints.iter().any(is_closed) && !self.is_ready(node) {
+                lock(&self.shared.listeners).remove(&node);
+            }
+        }
     }
 
     /// Waits until every running node has its share of the partitions, and has applied its retention. The cluster may withhold a share.
