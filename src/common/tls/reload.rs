@@ -96,6 +96,11 @@ impl<T, I: PartialEq> Reloaded<T, I> {
         &self.inputs
     }
 
+    /// Why the current inputs are not in use.
+    pub fn failure(&self) -> Option<&str> {
+        self.failure.as_ref().map(|(_, error)| error.as_str())
+    }
+
     /// Calls `load` with the current value if the inputs differ from that value's, and returns whether it has replaced the value. Fails only
     /// the first time that the same inputs cause the same error.
     pub fn refresh<E: Display>(
@@ -193,7 +198,7 @@ mod tests {
         assert_eq!(refresh("new", Err("expired")), Err("expired"));
         assert_eq!(refresh("new", Ok(2)), Ok(true));
         assert_eq!(refresh("new", Ok(9)), Ok(false));
-        assert_eq!(*value.get(), 2);
+        assert_eq!((*value.get(), value.failure()), (2, None));
     }
 
     /// A key is the letter of its CA, and a trust store lists letters. `?` cannot be loaded.

@@ -110,6 +110,7 @@ async fn monitor(service: &OptionDrift, node: &Node) {
             let status = node.metadata.last_status();
             own.is_voter = status.map(|status| status.voters.contains(node.id));
             let tls = service.listeners.ensemble_tls().zip(ca_file.as_deref());
+            own.tls_failure = tls.as_ref().and_then(|(tls, _)| tls.reload_failure());
             let earlier = own.authorities.take();
             own.authorities =
                 tls.map(|(tls, file)| Authorities::after(earlier, file, &tls.authorities()));

@@ -59,6 +59,8 @@ struct LoadedTls {
     /// The lock serializes reloads.
     stores: Mutex<Stores<Identity, Arc<Trust>>>,
     sides: Mutex<Sides>,
+    /// Separate from `stores`, whose lock is held during disk I/O.
+    reload_failure: Mutex<Option<String>>,
 }
 
 /// This node's certificate chain and key.
@@ -91,6 +93,7 @@ impl Tls {
             files: files.clone(),
             sides: Mutex::new(Sides::new(files, stores.keys.get(), stores.trust.get())?),
             stores: Mutex::new(stores),
+            reload_failure: Mutex::new(None),
         };
         Ok(Self(Arc::new(loaded), Stage::Require))
     }
@@ -119,6 +122,11 @@ impl Tls {
     /// Why peers that trust the same CA would reject this node.
     pub fn rejection_reason(&self) -> Option<String> {
         self.0.sides.lock().rejection_reason.clone()
+    }
+
+    /// Why the node does not use the current contents of its files.
+    pub fn reload_failure(&self) -> Option<String> {
+        self.0.reload_failure.lock().clone()
     }
 
     /// The certificate that this node presents.
@@ -206,6 +214,8 @@ impl LoadedTls {
             (files.trust_inputs(), || load_trust(files)),
             check,
         );
+        let failure = stores.trust.failure().or(stores.keys.failure());
+        *self.reload_failure.lock() = failure.map(str::to_owned);
         let mut has_changed = false;
         for (file, outcome) in [
             (&files.ca, refreshed.trust),

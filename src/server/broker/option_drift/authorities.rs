@@ -1,4 +1,4 @@
-//! Reports a change of the peer CA that has not reached its last step on all nodes.
+//! Reports a change of the peer CA that has not reached its last step on all nodes, and TLS files that a node has rejected.
 //!
 //! Several CAs in one file prove nothing, because the file may hold a chain or a bundle. Each node therefore remembers which CAs were added to its
 //! file, until one of the earlier CAs is removed.
@@ -56,6 +56,23 @@ impl Authorities {
 
 fn list(names: &Names) -> String {
     listed(&Vec::from_iter(names.iter().cloned()))
+}
+
+/// A running node keeps its previous files, so the fault would otherwise first appear at a restart.
+pub(super) fn rejected_files(options: &BTreeMap<NodeId, NodeOptions>) -> Option<Difference> {
+    let failures = options
+        .iter()
+        .filter_map(|(id, own)| Some((*id, own.tls_failure.as_ref()?)));
+    let (ids, evidence): (Vec<NodeId>, Vec<String>) = failures
+        .map(|(id, failure)| (id, format!("node {id}: {failure}")))
+        .unzip();
+    (!ids.is_empty()).then(|| Difference {
+        subject: Subject::Options,
+        may_be_temporary: true,
+        cause: format!("the changed peer TLS files on {} cannot be used", nodes(&ids)),
+        evidence,
+        next: "correct the files of the ensemble.tls.* options before you restart a node, which would then be unable to join".to_owned(),
+    })
 }
 
 pub(super) fn compare(options: &BTreeMap<NodeId, NodeOptions>) -> Option<Difference> {
@@ -147,6 +164,16 @@ mod tests {
             let next = load(&mut nodes, "ca.pem", cas);
             assert!(next.contains(expected), "{cas:?}: {next}");
         }
+    }
+
+    #[test]
+    fn rejected_files_are_reported() {
+        let mut nodes = BTreeMap::new();
+        load(&mut nodes, "ca.pem", ["A"; 3]);
+        assert_eq!(rejected_files(&nodes), None);
+        nodes.get_mut(&NodeId(2)).unwrap().tls_failure = Some("unknown CA".to_owned());
+        let evidence = rejected_files(&nodes).unwrap().evidence;
+        assert_eq!(evidence, ["node 2: unknown CA"]);
     }
 
     #[test]

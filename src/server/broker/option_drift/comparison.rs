@@ -30,6 +30,7 @@ pub(super) struct Inputs<'a> {
 pub(super) fn compare(inputs: &Inputs<'_>) -> Vec<Difference> {
     let mut found = voters::compare(inputs);
     found.extend(credentials::compare(inputs));
+    found.extend(authorities::rejected_files(&inputs.nodes));
     found.extend(authorities::compare(&inputs.nodes));
     found.extend(values::compare(inputs));
     found.extend(uniform::compare(inputs));

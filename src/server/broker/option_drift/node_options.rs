@@ -52,6 +52,9 @@ pub(crate) struct NodeOptions {
     pub is_voter: Option<bool>,
     #[n(12)]
     pub(super) authorities: Option<Authorities>,
+    /// Why the node has rejected the current files of `ensemble.tls.*`.
+    #[n(13)]
+    pub(super) tls_failure: Option<String>,
 }
 
 impl ServiceRecord for NodeOptions {
@@ -74,7 +77,7 @@ pub(super) fn address(host: &str, port: u16) -> String {
 }
 
 impl NodeOptions {
-    /// Leaves `first_users`, `directory`, `is_voter` and `authorities` empty.
+    /// Leaves `first_users`, `directory`, `is_voter`, `authorities` and `tls_failure` empty.
     pub fn of(config: &BrokerConfig, incarnation: Uuid) -> Self {
         let voters = config.ensemble_voters.iter();
         let voters = voters.map(|voter| (NodeId(voter.node), address(&voter.host, voter.port)));
@@ -96,6 +99,7 @@ impl NodeOptions {
             directory: None,
             is_voter: None,
             authorities: None,
+            tls_failure: None,
         }
     }
 
