@@ -458,6 +458,11 @@ impl<'a> Trial<'a> {
         if condition == Condition::BackedUp {
             self.backup_time.get_or_insert(began);
         }
+        // This wait may exceed the operator's patience.
+        if let Condition::StoppedFor(seconds) = condition {
+            let remaining = Duration::from_secs(seconds).saturating_sub(self.stopped_at.elapsed());
+            std::thread::sleep(remaining);
+        }
         self.wait(
             &format!("{condition:?} for node {node}"),
             || match condition {

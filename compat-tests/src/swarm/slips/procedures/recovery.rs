@@ -15,10 +15,8 @@ const LOSE_ALL_NODES: Step = on(1, LoseAllNodes);
 const STANDALONE: Act = Run("dohle standalone --yes");
 const ELECT: Act = Run("kafka-leader-election.sh --election-type unclean --all-topic-partitions");
 const STANDALONE_AS_OWNER: Act = Run("dohle standalone --yes --take-over");
-/// The previous owner of the bucket has missed three heartbeats.
-const OWNER_IS_SILENT: Step = on(1, Await(Condition::StoppedFor(6)));
-/// Two backup intervals and 30 seconds.
-const BACKUP_IS_SILENT: Step = on(1, Await(Condition::StoppedFor(35)));
+/// The bucket's previous owner counts as stopped after at most two backup intervals and 30 seconds.
+const OWNER_IS_SILENT: Step = on(1, Await(Condition::StoppedFor(35)));
 const GRACE_PERIOD: &str = "log.deletion.grace.ms=86400000";
 const DELETE_PLAIN: Step = on(1, Run("dohle topics delete plain"));
 const RESUME_RETENTION: Step = on(1, Run("dohle retention resume --yes"));
@@ -122,7 +120,7 @@ pub const PROCEDURES: &[Procedure] = &[
             BACKED_UP,
             STOP_CLIENTS,
             LOSE_ALL_NODES,
-            BACKUP_IS_SILENT,
+            OWNER_IS_SILENT,
         ],
         steps: &[
             on(1, Run("dohle restore --take-over {choice-of-backup}")),
@@ -131,7 +129,7 @@ pub const PROCEDURES: &[Procedure] = &[
             on(3, Start),
             RESUME_RETENTION,
         ],
-        reset: &[LOSE_ALL_NODES, BACKUP_IS_SILENT],
+        reset: &[LOSE_ALL_NODES, OWNER_IS_SILENT],
         ..RESTORE
     },
     // The survivor was in sync, so the procedure may lose nothing.
