@@ -11,7 +11,7 @@ use crate::ensemble::Nodes as _;
 
 /// Heartbeats, empty fetches, listings and indexes, for each node.
 const IDLE_BYTES_PER_SECOND: u64 = 50_000;
-/// A repair of a compacted log may compare it with both other replicas and then fetch it, and an interrupted repair starts again.
+/// A repair of a compacted log may read the leader's log to verify it and then fetch it, and an interrupted repair starts again.
 const REPAIR_COPIES: u64 = 4;
 /// The backup uploads a segment again after each merge and each compaction.
 const BACKUP_COPIES: u64 = 10;

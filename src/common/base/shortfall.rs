@@ -12,6 +12,10 @@ pub struct Shortfall {
     pub mismatched: BTreeSet<NodeId>,
     /// These replicas have damage or a gap at the same offsets.
     pub equally_damaged: BTreeSet<NodeId>,
+    /// The log is compacted, and these replicas have other batches at the damaged offsets. Their whole log could replace it.
+    pub intact: BTreeSet<NodeId>,
+    /// Like `intact`, but these replicas have damage at other offsets.
+    pub damaged_elsewhere: BTreeSet<NodeId>,
 }
 
 impl Shortfall {
@@ -20,5 +24,12 @@ impl Shortfall {
         self.unreachable.extend(other.unreachable);
         self.mismatched.extend(other.mismatched);
         self.equally_damaged.extend(other.equally_damaged);
+        self.intact.extend(other.intact);
+        self.damaged_elsewhere.extend(other.damaged_elsewhere);
+    }
+
+    /// Whether the replica can neither repair this log nor replace it.
+    pub fn is_no_better(&self, replica: NodeId) -> bool {
+        self.equally_damaged.contains(&replica) || self.damaged_elsewhere.contains(&replica)
     }
 }

@@ -150,9 +150,22 @@ pub struct DamagedReplica {
     pub partition: i32,
     pub state: RepairState,
     pub files: Vec<DamagedFile>,
+    /// The log is compacted. These brokers have some of its damaged records, but their logs are damaged elsewhere.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub alternatives: Vec<i32>,
 }
 
 impl DamagedReplica {
+    pub fn lacks_records(&self) -> bool {
+        self.files.iter().any(|file| file.offsets.is_some())
+    }
+
+    /// The `alternatives`, for a sentence.
+    pub fn listed_alternatives(&self) -> String {
+        let brokers = self.alternatives.iter().map(|id| format!("broker {id}"));
+        listed(&brokers.collect::<Vec<_>>())
+    }
+
     pub fn next_step(&self) -> String {
         let Self {
             broker,
@@ -171,6 +184,12 @@ impl DamagedReplica {
                 "start or reconnect the unreachable brokers; the repair resumes automatically"
                     .to_owned()
             }
+            RepairState::NoCopy if !self.alternatives.is_empty() => format!(
+                "restore the file from a backup, or choose one log: compacted logs cannot be merged, and the log is damaged at other offsets on {}. \
+                 Run `dohle log skip --topic {topic} --partition {partition}` on the broker whose log to keep. That discards the records at its damaged \
+                 offsets on all replicas, which then copy its log. `dohle explain {topic}-{partition}` lists the offsets of each broker",
+                self.listed_alternatives()
+            ),
             RepairState::NoCopy => {
                 format!(
                     "restore the file from a backup, or, if no backup has the damaged records, discard them with `dohle log skip --topic {topic} --partition {partition}` on broker {broker}"
@@ -189,6 +208,7 @@ impl DamagedReplica {
             partition,
             state,
             files,
+            ..
         } = self;
         let mut evidence: Vec<String> = files
             .iter()
@@ -310,6 +330,7 @@ mod tests {
             partition: 0,
             state,
             files: vec![file],
+            alternatives: Vec::new(),
         }
     }
 
@@ -338,6 +359,16 @@ the replica of t-0 on broker 2 is damaged, and no replica has a good copy
             let text = replica(RepairState::Waiting(sources)).finding().to_string();
             assert!(!text.contains("skip"), "{text}");
             assert_eq!(text.contains("the object store"), has_store, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_choice_between_compacted_logs_is_explained() {
+        let mut damaged = replica(RepairState::NoCopy);
+        damaged.alternatives = vec![3];
+        let text = damaged.finding().to_string();
+        for part in ["offsets 30-39", "other offsets on broker 3", "log skip"] {
+            assert!(text.contains(part), "{text}");
         }
     }
 

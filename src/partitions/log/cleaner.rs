@@ -21,7 +21,6 @@ mod throttle;
 mod transactions;
 
 pub use clean::{CleanError, Cleaner, CleanerStats, CleaningHost};
-pub(crate) use filter::{retain_records, without_records};
 pub use select::{Cleanable, filthiest};
 pub(crate) use state::Cleaning;
 pub use state::CleaningPlan;

@@ -3,6 +3,9 @@
 //! Most repairs take milliseconds and change no role. If one takes longer, a leader hands over to an in-sync replica and a follower leaves the ISR; a
 //! replica outside the ISR does not join. None of this happens if the other replicas have the same damage, because the partition would become
 //! unavailable without any benefit.
+//!
+//! A compacted log without an exact copy of its damaged batches is replaced with the leader's. The damaged replicas therefore step down and leave the
+//! ISR until an intact one leads. If none is intact, they wait for an operator.
 
 use dohle_base::backoff::Backoff;
 use dohle_base::shortfall::Shortfall;
@@ -48,7 +51,7 @@ impl FollowerAlert {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RepairStatus {
     Repairing,
-    /// These replicas may have a copy, and cannot be reached.
+    /// These replicas may have a copy, and are unreachable or out of sync.
     Waiting(Vec<NodeId>),
     /// Every replica has answered, and none has a copy.
     NoCopy,
@@ -61,7 +64,7 @@ pub enum RepairStatus {
 pub struct RepairActions {
     pub attempt: bool,
     pub yield_leadership: bool,
-    /// Truncate the log at the damage and fetch the rest from the leader again.
+    /// Fetch the log from the leader again: from the damage on, or all of a compacted log.
     pub recopy: bool,
     /// Every other replica's log ends before the damage, and none of them is eligible to lead. Truncate the log at the damage, unless the records are
     /// committed.
@@ -82,6 +85,8 @@ pub struct Repair {
     must_stay_out_of_isr: bool,
     /// Another in-sync or eligible replica should serve the partition instead of this one.
     has_better_replica: bool,
+    /// An in-sync or eligible replica has a log that can replace this one.
+    has_replacement: bool,
 }
 
 impl Repair {
@@ -95,6 +100,7 @@ impl Repair {
             error: None,
             must_stay_out_of_isr: false,
             has_better_replica: true,
+            has_replacement: false,
         }
     }
 
@@ -102,11 +108,27 @@ impl Repair {
         match (&self.error, &self.shortfall) {
             (Some(error), _) => RepairStatus::Failing(error.clone()),
             (None, None) => RepairStatus::Repairing,
-            (None, Some(shortfall)) if shortfall.unreachable.is_empty() => RepairStatus::NoCopy,
             (None, Some(shortfall)) => {
-                RepairStatus::Waiting(shortfall.unreachable.iter().copied().collect())
+                let awaited = shortfall.unreachable.union(&shortfall.intact);
+                match awaited.copied().collect::<Vec<_>>() {
+                    awaited if awaited.is_empty() => RepairStatus::NoCopy,
+                    awaited => RepairStatus::Waiting(awaited),
+                }
             }
         }
+    }
+
+    /// Whether the log is compacted, and must be replaced with that of an intact replica.
+    pub fn needs_replacement(&self) -> bool {
+        (self.shortfall.as_ref()).is_some_and(|shortfall| !shortfall.intact.is_empty())
+    }
+
+    /// The other damaged replicas that have some of the damaged records. An operator can choose one of their logs instead of this one.
+    pub fn alternatives(&self) -> Vec<i32> {
+        let all = self.shortfall.iter();
+        let nodes = all.flat_map(|shortfall| &shortfall.damaged_elsewhere);
+        // The remote tier has a negative id.
+        nodes.map(|node| node.0).filter(|id| *id >= 0).collect()
     }
 
     /// The status for operators. A log that is about to be fetched again from a better replica is reported as repairing, because it needs no `dohle
@@ -116,6 +138,7 @@ impl Repair {
             RepairStatus::NoCopy if self.has_mismatch() && self.has_better_replica => {
                 RepairStatus::Repairing
             }
+            RepairStatus::Waiting(_) if self.has_replacement => RepairStatus::Repairing,
             status => status,
         }
     }
@@ -148,13 +171,15 @@ impl Repair {
 
     /// `Ok(None)` means that the log was not ready, or has changed meanwhile.
     pub fn on_attempt_ended(&mut self, outcome: Result<Option<Shortfall>, String>, now: Tick) {
-        let before = self.status();
+        let is_decided =
+            |repair: &Self| repair.status() == RepairStatus::NoCopy || repair.needs_replacement();
+        let was_decided = is_decided(self);
         self.is_attempting = false;
         self.error = outcome.as_ref().err().cloned();
         if let Ok(Some(shortfall)) = outcome {
             self.shortfall = Some(shortfall);
         }
-        if self.status() == RepairStatus::NoCopy && before != RepairStatus::NoCopy {
+        if is_decided(self) && !was_decided {
             // End the grace period now. Waiting cannot help, and followers that are stuck at the damage would drop out of the ISR meanwhile.
             self.grace_ends_at = now;
         }
@@ -169,7 +194,7 @@ impl Repair {
     fn may_have_intact_copy(&self, node: NodeId) -> bool {
         self.shortfall
             .as_ref()
-            .is_none_or(|shortfall| !shortfall.equally_damaged.contains(&node))
+            .is_none_or(|shortfall| !shortfall.is_no_better(node))
     }
 
     pub fn review(&mut self, me: NodeId, partition: &PartitionState, now: Tick) -> RepairActions {
@@ -179,8 +204,11 @@ impl Repair {
         };
         let (leader, is_in_sync) = (partition.leader, partition.isr.contains(&me));
         let is_overdue = now >= self.grace_ends_at;
-        self.must_stay_out_of_isr =
-            leader != me && self.may_have_intact_copy(leader) && (is_overdue || !is_in_sync);
+        let mut intact = self.shortfall.iter().flat_map(|found| &found.intact);
+        self.has_replacement = intact.any(|node| partition.is_electable(*node));
+        self.must_stay_out_of_isr = leader != me
+            && (self.has_replacement || self.may_have_intact_copy(leader))
+            && (is_overdue || !is_in_sync);
         let is_better = |node: &NodeId| *node != me && self.may_have_intact_copy(*node);
         let eligible = partition.quorum_set().unwrap_or(partition.elr());
         self.has_better_replica =
@@ -339,6 +367,33 @@ mod tests {
             });
             repair.review(ME, &partition(leader, isr), Tick(0));
             assert_eq!(repair.reported_status(), status);
+        }
+    }
+
+    #[test]
+    fn a_compacted_log_makes_way_only_for_an_intact_one() {
+        use RepairStatus::{NoCopy, Repairing, Waiting};
+        // Broker 2 is damaged elsewhere. The expected result is whether the replica steps down, whether it leaves the ISR, and its status.
+        for (leader, isr, intact, expected) in [
+            (1, &[1, 2, 3][..], &[3][..], (true, false, Repairing)),
+            (2, &[1, 2, 3], &[3], (false, true, Repairing)),
+            (1, &[1, 2], &[3], (false, false, Waiting(vec![NodeId(3)]))),
+            (1, &[1, 2], &[], (false, false, NoCopy)),
+            (2, &[1, 2], &[], (false, false, NoCopy)),
+        ] {
+            let mut repair = after(Shortfall {
+                intact: nodes(intact),
+                damaged_elsewhere: nodes(&[2]),
+                ..Shortfall::default()
+            });
+            let actions = repair.review(ME, &partition(leader, isr), Tick(0));
+            let leaves = repair.must_stay_out_of_isr();
+            assert_eq!(
+                (actions.yield_leadership, leaves, repair.reported_status()),
+                expected,
+                "{leader} {isr:?} {intact:?}"
+            );
+            assert!(!actions.recopy && repair.alternatives() == [2]);
         }
     }
 

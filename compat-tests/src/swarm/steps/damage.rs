@@ -205,6 +205,8 @@ impl Operator<'_> {
             })?;
         }
         self.wait_until_repaired(node)?;
+        // A replaced log has no damage while it is still being copied.
+        checks::wait_until_in_sync(self.shared, &mut self.client)?;
         meter.check(self.shared)?;
         Ok(is_damaged)
     }

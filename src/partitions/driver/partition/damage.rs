@@ -16,7 +16,9 @@ use dohle_controller::PartitionState;
 use dohle_explain::damage::OBJECT_STORE;
 use dohle_host::{monotonic_clock, wall_clock};
 use dohle_log::cleaner::CleanError;
-use dohle_log::integrity::{DamagedRange, ReplicaSource, Rewritten, Skip, Skipped};
+use dohle_log::integrity::{
+    DamagedRange, ReplicaSource, Rewritten, Skip, Skipped, has_all_batches,
+};
 use dohle_log::{LogManager, PartitionLog, ReadError};
 use dohle_partition_logic::repair::{FollowerAlert, Repair, RepairActions, RepairStatus};
 use dohle_partition_logic::stray_check::is_continued;
@@ -65,6 +67,8 @@ impl Health {
 pub struct DamageReport {
     pub ranges: Vec<DamagedRange>,
     pub status: RepairStatus,
+    /// See `Repair::alternatives`.
+    pub alternatives: Vec<i32>,
 }
 
 /// What one repair attempt has achieved.
@@ -199,6 +203,7 @@ impl Partition {
         Some(DamageReport {
             ranges: damage.ranges.clone(),
             status: damage.repair.reported_status(),
+            alternatives: damage.repair.alternatives(),
         })
     }
 
@@ -322,11 +327,14 @@ impl Partition {
         });
         let result = result.and_then(|()| self.end_attempt(&attempt));
         self.update_manifest();
+        if let Some(shortfall) = &mut attempt.shortfall {
+            self.verify_leader(source, shortfall);
+        }
         let mut state = self.state.lock();
         self.note_damage(&mut state);
         state.wake_readers();
         if let Some(KnownDamage { ranges, repair, .. }) = state.health.damage.as_deref_mut() {
-            let before = repair.status();
+            let before = (repair.status(), repair.alternatives());
             let shortfall = attempt.shortfall.filter(|_| !attempt.is_incomplete);
             repair.on_attempt_ended(
                 result
@@ -335,11 +343,30 @@ impl Partition {
                     .map_err(ToString::to_string),
                 monotonic_clock(),
             );
-            if repair.status() != before {
+            if (repair.status(), repair.alternatives()) != before {
                 self.log_status(repair, ranges);
             }
         }
         result.map(|()| attempt.skipped)
+    }
+
+    /// Reads the leader's whole log before it may replace this one. It may have damage that nothing has detected yet, and that only this log can repair.
+    fn verify_leader(&self, source: &dyn ReplicaSource, shortfall: &mut Shortfall) {
+        let state = self.state.lock();
+        let (assignment, leader) = (state.assignment, state.assignment.leader);
+        let is_due = assignment.is_out_of_sync() && !assignment.is_unconfirmed();
+        if !is_due || !shortfall.intact.contains(&leader) {
+            return;
+        }
+        // The high watermark may come from a stale checkpoint.
+        let offsets = state.log.log_start_offset()..state.log.log_end_offset();
+        drop(state);
+        if has_all_batches(source, leader, offsets) {
+            shortfall.mismatched.insert(leader);
+        } else {
+            shortfall.intact.remove(&leader);
+            shortfall.unreachable.insert(leader);
+        }
     }
 
     fn repair_segment(
@@ -474,7 +501,7 @@ impl Partition {
                 attempt
                     .shortfall
                     .as_ref()
-                    .is_some_and(|entry| entry.equally_damaged.contains(node))
+                    .is_some_and(|entry| entry.is_no_better(*node))
             };
             leading.replicas.heirs().any(|node| !no_better(&node))
         });
@@ -490,11 +517,17 @@ impl Partition {
             .take(LOGGED_RANGES)
             .map(ToString::to_string)
             .collect();
-        let damage = ranges.join("; ");
+        let (damage, alternatives) = (ranges.join("; "), repair.alternatives());
         match repair.status() {
             RepairStatus::Repairing => {}
             RepairStatus::NoCopy if repair.has_mismatch() => {
                 dohle_base::warn!(partition = %self, damage, "the batches of another replica do not fit into the damaged range");
+            }
+            RepairStatus::NoCopy if !alternatives.is_empty() => {
+                dohle_base::error!(partition = %self, damage, ?alternatives, "no replica of this compacted log is intact; run `dohle log skip` on the broker whose log to keep, which discards that log's damaged records; `dohle explain` lists them");
+            }
+            RepairStatus::Waiting(_) if repair.needs_replacement() => {
+                dohle_base::warn!(partition = %self, damage, "no exact copy of the damaged batches exists; replacing the compacted log once an intact replica leads");
             }
             RepairStatus::Waiting(replicas) => {
                 let (store, replicas): (Vec<i32>, Vec<i32>) = replicas

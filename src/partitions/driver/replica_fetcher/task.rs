@@ -20,6 +20,7 @@ use super::log_starts::UnstoredStarts;
 use super::{Change, FetcherParts, Table, TaskId};
 use crate::change_feed::ChangeFeed;
 use crate::partition::Partition;
+use crate::partition::following::FollowError;
 use dohle_base::memory::{Purpose, budget};
 use dohle_base::metrics::events::{Event, FetcherId};
 use dohle_base::state_machine::Tick;
@@ -266,8 +267,11 @@ impl Task {
         let keys: Vec<FollowedPartition> =
             logs.iter().map(|log| (log.topic_id, log.index)).collect();
         let cut = spawn_blocking(move || {
-            // If the truncation fails, the log keeps its damage and is reviewed again later.
-            logs.iter().for_each(|log| drop(log.discard_from_damage()));
+            for partition in &logs {
+                if let Err(FollowError::Disk(error)) = partition.discard_from_damage() {
+                    dohle_base::warn!(%partition, %error, "log repair failed; retrying");
+                }
+            }
             partitions.settle_cuts(&logs);
         });
         if cut.await.is_ok() {

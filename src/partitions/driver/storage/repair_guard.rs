@@ -79,12 +79,15 @@ fn check(
     let report_of = |id: &NodeId| {
         damaged.iter().find(|replica| {
             (replica.broker, &replica.topic, replica.partition) == (id.0, topic, partition)
-                && replica.files.iter().any(|file| file.offsets.is_some())
+                && replica.lacks_records()
         })
     };
     let reports: Option<Vec<&DamagedReplica>> = remaining.iter().map(report_of).collect();
     let mut reports = reports.into_iter().flatten();
-    let Some(repairing) = reports.find(|replica| replica.state != RepairState::NoCopy) else {
+    let needs_others = |replica: &&DamagedReplica| {
+        replica.state != RepairState::NoCopy || !replica.alternatives.is_empty()
+    };
+    let Some(repairing) = reports.find(needs_others) else {
         return Ok(());
     };
     let reason = format!(

@@ -10,10 +10,9 @@
 
 use std::collections::HashMap;
 
-use super::decompressed::{Decompressed, limit_within};
+use super::decompressed::Decompressed;
 use super::offset_map::OffsetMap;
 use super::raw_record::{self, RawRecord};
-use dohle_base::memory::budget;
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::compressor::Compressor;
@@ -248,65 +247,6 @@ impl FilterRules<'_> {
             || self.retains_tombstones
             || header.delete_horizon().is_none_or(|at| self.now < at)
     }
-}
-
-/// The view of a record that `retain_records` passes to its callback.
-pub(crate) struct KeyedRecord<'a> {
-    pub offset: Offset,
-    pub key: Option<&'a [u8]>,
-    pub has_value: bool,
-}
-
-/// The batch with only the records that `keep` accepts; `None` if it accepts all, or if the batch is too large for any cleaner.
-///
-/// Fails if only this broker lacks the memory, because another replica may have compacted the batch.
-pub(crate) fn retain_records(
-    header: &BatchHeader,
-    batch: &[u8],
-    keep: impl FnMut(KeyedRecord<'_>) -> bool,
-) -> Result<Option<Vec<u8>>, BatchError> {
-    retain_records_within(budget().max_item_bytes(), header, batch, keep)
-}
-
-fn retain_records_within(
-    memory_bytes: usize,
-    header: &BatchHeader,
-    batch: &[u8],
-    mut keep: impl FnMut(KeyedRecord<'_>) -> bool,
-) -> Result<Option<Vec<u8>>, BatchError> {
-    let (mut filter, mut plain) = (BatchFilter::default(), Decompressed::default());
-    let limit_bytes = limit_within(memory_bytes);
-    let Some(records) = plain.records_of(header, batch, limit_bytes)? else {
-        return match limit_bytes < limit_within(usize::MAX) {
-            true => Err(BatchError::Invalid(format!(
-                "decompressing the batch at offset {} needs more than {limit_bytes} bytes; raise memory.budget.bytes",
-                header.base_offset
-            ))),
-            false => Ok(None),
-        };
-    };
-    let (mut rest, mut out) = (records, Vec::new());
-    for _ in 0..header.records_count {
-        let record = raw_record::next(&mut rest)?;
-        filter.kept.push(keep(KeyedRecord {
-            offset: header.base_offset.plus(i64::from(record.offset_delta)),
-            key: record.key,
-            has_value: record.has_value,
-        }));
-    }
-    match filter.kept_count() {
-        all if usize::try_from(header.records_count) == Ok(all) => return Ok(None),
-        0 => write_empty(header, &mut out)?,
-        _ => filter.rewrite(header, records, header.delete_horizon(), &mut out)?,
-    };
-    Ok(Some(out))
-}
-
-/// The batch without any records. This needs no decompression.
-pub(crate) fn without_records(header: &BatchHeader) -> Result<Vec<u8>, BatchError> {
-    let mut out = Vec::new();
-    write_empty(header, &mut out)?;
-    Ok(out)
 }
 
 /// Writes a batch header without records, as Kafka does.

@@ -15,7 +15,7 @@ use dohle_base::types::{Offset, ProducerId};
 
 impl PartitionLog {
     /// For a rewrite of the segments below `end`, which is the base offset of a segment. Blocks on disk I/O.
-    pub(crate) fn last_records(
+    pub(super) fn last_records(
         &self,
         end: Offset,
         high_watermark: Offset,

@@ -177,6 +177,12 @@ impl PartitionLog {
         self.config.cleanup_policy.compact || self.cleaning.was_compacted
     }
 
+    /// See `Sources::cleaned_below`.
+    pub(crate) fn cleaned_below(&self) -> Option<Offset> {
+        let offset = self.cleaning.cleaned_below();
+        (self.may_be_compacted() || offset > Offset::ZERO).then_some(offset)
+    }
+
     /// The offset for the log directory's cleaner checkpoint. An entry also tells the next process that the log may have gaps.
     pub(crate) fn storable_cleaner_checkpoint(&self) -> Option<Offset> {
         let offset = self.cleaning.incomplete_from.or(self.cleaning.checkpoint);

@@ -349,10 +349,11 @@ impl ReplicaSource for JournalSource<'_> {
             .map_while(Result::ok)
             .take_while(|(header, _)| header.next_offset() <= offset);
         let skipped: usize = earlier.map(|(_, batch)| batch.len()).sum();
-        ReplicaAnswer::Records {
-            records: bytes::Bytes::from(bytes).slice(skipped..),
-            aborted: Vec::new(),
-        }
+        ReplicaAnswer::Records(bytes::Bytes::from(bytes).slice(skipped..))
+    }
+
+    fn is_journal(&self) -> bool {
+        true
     }
 }
 

@@ -3,7 +3,7 @@
 //! The new segment is swapped in like a compacted one, and a repair reserves the log as the cleaner does: retention waits for the repair, and a
 //! truncation or a move cancels it. The copy runs without the partition's lock. A range that cannot be refilled keeps its bytes and stays damaged.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,21 +11,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::blocks::{Block, BlockState, Point, add_to_checksum};
-use super::compacted::{CompactedLog, Splice};
 use super::lost_range::LostRange;
-use super::pruning::Pruner;
 use super::repair_source::{Offer, ReplicaSource, Replicas, correct_marker, relabel, salvage};
 use super::repair_target::Target;
 use super::scan::{Depth, FoundBatch};
 use super::skip::{Skip, SkipPlan, Skipped};
-use super::stored::{BEGINNING, Part, StoredSegment, aborted_in};
+use super::stored::{BEGINNING, Part, StoredSegment};
 use super::verify::DamagedIndexes;
 use crate::cleaner::CleanedSegment;
 use crate::cleaner::swap::remove_cleaned;
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::partition::partition_log::PartitionLog;
 use crate::producers::producer_state_manager::ProducerStateManager;
-use crate::segment::transaction_index::AbortedTxn;
 use dohle_base::disk::storage::{File, read_exact_at};
 use dohle_base::shortfall::Shortfall;
 use dohle_base::types::{Offset, TimestampMs};
@@ -39,10 +36,7 @@ pub struct RepairPlan {
     has_damaged_index: bool,
     /// The producer state at the segment's start, if `Target` needs it.
     producers: Option<ProducerStateManager>,
-    compacted: Option<CompactedLog>,
-    /// The aborted transactions that overlap this segment. Set only for a compacted log whose transaction indexes are intact and complete.
-    pub(super) all_aborted: Option<Vec<AbortedTxn>>,
-    first_undecided: Option<Offset>,
+    is_compacted: bool,
     skip: Option<SkipPlan>,
     epochs: LeaderEpochCache,
     log_start: Offset,
@@ -96,9 +90,6 @@ impl PartitionLog {
     pub fn prepare_repair(&mut self, base_offset: Offset) -> io::Result<()> {
         self.cleaning.abort();
         self.restore_folder()?;
-        if self.may_be_compacted() {
-            self.sync_expiry()?;
-        }
         let (active, storage) = self.active_with_storage()?;
         if active.base_offset() != base_offset {
             return Ok(());
@@ -131,18 +122,13 @@ impl PartitionLog {
         else {
             return Ok(None);
         };
-        let (stored, is_compacted) = (self.stored(segment)?, self.may_be_compacted());
+        let stored = self.stored(segment)?;
         let needs_producers = stored.aborted.is_none() || skip.is_some();
         let producers = needs_producers.then(|| self.producers_before(base_offset));
-        let needs_all = is_compacted || skip.is_some();
-        let all = self.segments.iter().filter(|_| needs_all);
-        let all: Vec<_> = all
+        let later = self.segments.iter().skip(at).filter(|_| skip.is_some());
+        let later: Vec<_> = later
             .map(|other| self.stored_beside(other, &(base_offset..self.end_of(at))))
             .collect::<Result<_, _>>()?;
-        let (later, are_producers_known) = (
-            all.get(at..).unwrap_or_default(),
-            !self.are_producers_unknown(),
-        );
         if self.storage.exists(&segment.path(".log")) {
             // Close the file so that it is reopened, because an operator may have restored it.
             segment.close_file();
@@ -153,17 +139,16 @@ impl PartitionLog {
             file: segment.file(&*self.storage)?,
             has_damaged_index,
             producers: producers.transpose()?,
-            all_aborted: aborted_in(later).filter(|all| {
-                is_compacted && are_producers_known && !all.iter().any(AbortedTxn::is_placeholder)
-            }),
-            first_undecided: self.producers.first_undecided_offset(),
+            is_compacted: self.may_be_compacted(),
             skip: skip.map(|skip| {
                 let producers = self.producers.clone();
-                SkipPlan::new(skip.clone(), producers, are_producers_known, later.to_vec())
+                SkipPlan::new(
+                    skip.clone(),
+                    producers,
+                    !self.are_producers_unknown(),
+                    later,
+                )
             }),
-            compacted: is_compacted
-                .then(|| self.compacted_log(all, self.end_of(at), high_watermark))
-                .transpose()?,
             epochs: self.epochs.clone(),
             log_start: self.log_start,
             high_watermark,
@@ -171,27 +156,6 @@ impl PartitionLog {
         };
         self.cleaning.begin();
         Ok(Some(plan))
-    }
-
-    fn compacted_log(
-        &self,
-        segments: Vec<StoredSegment>,
-        end: Offset,
-        high_watermark: Offset,
-    ) -> io::Result<CompactedLog> {
-        let committed = self.last_records(end, high_watermark)?.into_values();
-        let producers = self.producers.entries().into_iter();
-        let last = producers
-            .filter_map(|(_, entry)| Some(entry.batches.back()?.last_offset))
-            .chain(committed.filter_map(|last| last.last_data_offset));
-        Ok(CompactedLog {
-            segments,
-            log_start: self.log_start,
-            checkpoint: self.cleaner_checkpoint().unwrap_or(Offset::ZERO),
-            is_still_compacted: self.config.cleanup_policy.compact,
-            last_batches: last.chain([self.log_end.plus(-1)]).collect(),
-            are_producers_unknown: self.are_producers_unknown(),
-        })
     }
 
     /// Returns the segment for `swap_cleaned`. `restore_producers` must follow the swap.
@@ -237,122 +201,37 @@ impl Rewritten {
 }
 
 impl RepairPlan {
-    /// Blocks on the disk and on the other replicas. In a compacted log, `swap` may first receive earlier segments.
+    /// Blocks on the disk and on the other replicas.
     pub fn run(&self, source: &dyn ReplicaSource, swap: Swap<'_>) -> io::Result<Repaired> {
-        let (blocks, base_offset) = (&self.segment.blocks, self.segment.verifier.base_offset);
-        let last_damage = blocks.list().iter().rfind(|block| block.is_damaged());
-        let span = base_offset..last_damage.map_or(base_offset, |block| block.end.offset);
-        let splice = |log| Splice::new(log, source, &self.epochs, span);
         let mut refill = Refill {
             plan: self,
-            splice: self.compacted.as_ref().map(splice),
             replicas: Replicas {
                 source,
                 epochs: &self.epochs,
-                is_compacted: self.compacted.is_some(),
-                aborted: self.all_aborted.as_deref(),
-                first_undecided: self.first_undecided,
+                is_compacted: self.is_compacted,
                 high_watermark: self.high_watermark,
                 shortfall: Shortfall::default(),
-                unusable: BTreeSet::new(),
                 unused: HashMap::new(),
             },
         };
         let (mut repaired, mut is_sound) = (Repaired::default(), false);
         if refill.is_worthwhile()? {
-            let mut pruners = refill.pruners()?;
-            let [probe, pruner] = &mut pruners;
-            let rewritten = self
-                .prune_earlier_segments(probe, pruner, swap)
-                .and_then(|()| refill.rewrite(pruner, &mut repaired));
-            match (rewritten, probe.unreachable.or(pruner.unreachable)) {
-                (Ok(segment), _) => {
-                    is_sound = segment.segment.damaged_ranges().is_empty();
-                    repaired.is_rewritten = true;
-                    swap(Rewritten {
-                        segment,
-                        log_start: repaired.log_start,
-                        replay_from: repaired.replay_from,
-                        discarded_until: repaired.discarded_until,
-                    })?;
-                }
-                (Err(_), Some(replica)) => {
-                    repaired = Repaired::default();
-                    refill.replicas.shortfall.unreachable.insert(replica);
-                }
-                (Err(error), None) => return Err(error),
-            }
-        }
-        let mut shortfall = refill.replicas.shortfall;
-        shortfall.unreachable.extend(refill.replicas.unusable);
-        repaired.shortfall = (!is_sound).then_some(shortfall);
-        Ok(repaired)
-    }
-
-    /// `probe` finds the earlier segments that need pruning, and `pruner` rewrites them.
-    fn prune_earlier_segments(
-        &self,
-        probe: &mut Pruner<'_>,
-        pruner: &mut Pruner<'_>,
-        swap: Swap<'_>,
-    ) -> io::Result<()> {
-        let Some(log) = self.compacted.as_ref().filter(|_| !probe.is_idle()) else {
-            return Ok(());
-        };
-        let end = self.segment.verifier.base_offset;
-        for old in &log.segments {
-            let is_earlier = old.verifier.base_offset < end;
-            let file = is_earlier.then(|| old.verifier.open_log());
-            let Some(file) = file.transpose()?.flatten() else {
-                continue;
-            };
-            let is_unchanged =
-                old.walk(
-                    Some(&*file),
-                    BEGINNING,
-                    Depth::Full,
-                    &mut |part| match part {
-                        Part::Batch(_, bytes) => Ok(probe.prune(bytes)?.is_none()),
-                        Part::Damage(..) => Ok(true),
-                    },
-                )?;
-            if is_unchanged {
-                continue;
-            }
-            let old = &old.with_all_aborted()?;
-            let segment = self.write(old, &*file, |mut target| {
-                old.walk(Some(&*file), BEGINNING, Depth::Full, &mut |part| {
-                    match part {
-                        Part::Batch(_, bytes) => append_pruned(&mut target, pruner, bytes)?,
-                        Part::Damage(start, block) => target.keep_damaged(start, block)?,
-                    }
-                    Ok(true)
-                })?;
-                target.finish(old.aborted.is_some())
+            let segment = refill.rewrite(&mut repaired).inspect_err(|_| {
+                let old = &self.segment.verifier;
+                // The next startup deletes any remaining files.
+                let _ = remove_cleaned(&*old.storage, &old.dir, old.base_offset);
             })?;
+            is_sound = segment.segment.damaged_ranges().is_empty();
+            repaired.is_rewritten = true;
             swap(Rewritten {
                 segment,
-                log_start: None,
-                replay_from: None,
-                discarded_until: None,
+                log_start: repaired.log_start,
+                replay_from: repaired.replay_from,
+                discarded_until: repaired.discarded_until,
             })?;
         }
-        Ok(())
-    }
-
-    /// Writes a replacement for `old`, and deletes it again after an error.
-    fn write<'a>(
-        &self,
-        old: &'a StoredSegment,
-        file: &'a dyn File,
-        fill: impl FnOnce(Target<'a>) -> io::Result<CleanedSegment>,
-    ) -> io::Result<CleanedSegment> {
-        let written = Target::create(old, file, self.index_interval).and_then(fill);
-        written.inspect_err(|_| {
-            let old = &old.verifier;
-            // The next startup deletes any remaining files.
-            let _ = remove_cleaned(&*old.storage, &old.dir, old.base_offset);
-        })
+        repaired.shortfall = (!is_sound).then_some(refill.replicas.shortfall);
+        Ok(repaired)
     }
 
     fn read(&self, batch: &FoundBatch) -> io::Result<Bytes> {
@@ -365,14 +244,10 @@ impl RepairPlan {
         &self,
         piece: Piece,
         target: &mut Target<'_>,
-        pruner: &mut Pruner<'_>,
         repaired: &mut Repaired,
     ) -> io::Result<()> {
         match piece {
-            Piece::Batches(batches) => {
-                let mut batches = batches.iter();
-                batches.try_for_each(|batch| append_pruned(target, pruner, batch))?;
-            }
+            Piece::Batches(batches) => batches.iter().try_for_each(|batch| target.append(batch))?,
             Piece::Deleted(log_start) => repaired.log_start = Some(log_start),
             Piece::Gap(offsets) => {
                 let file = self.segment.verifier.path(".log");
@@ -405,14 +280,9 @@ impl RepairPlan {
     }
 }
 
-fn append_pruned(target: &mut Target<'_>, pruner: &mut Pruner<'_>, batch: &[u8]) -> io::Result<()> {
-    target.append(pruner.prune(batch)?.as_deref().unwrap_or(batch))
-}
-
 struct Refill<'a> {
     plan: &'a RepairPlan,
     replicas: Replicas<'a>,
-    splice: Option<Splice<'a>>,
 }
 
 enum BackupOffer {
@@ -425,7 +295,7 @@ enum BackupOffer {
 /// Receives the pieces of a damaged block, and returns whether it wants more.
 type Sink<'a> = &'a mut dyn FnMut(Piece) -> io::Result<bool>;
 
-impl<'a> Refill<'a> {
+impl Refill<'_> {
     /// Whether a rewrite would improve anything. Without this check, every retry would copy the whole segment.
     fn is_worthwhile(&mut self) -> io::Result<bool> {
         let (plan, segment) = (self.plan, &self.plan.segment);
@@ -461,70 +331,39 @@ impl<'a> Refill<'a> {
     fn can_index(&self, has_damage: bool) -> bool {
         self.plan.segment.aborted.is_some()
             || !has_damage
-            || self.replicas.shortfall.unreachable.is_empty() && self.replicas.unusable.is_empty()
+            || self.replicas.shortfall.unreachable.is_empty()
     }
 
-    /// Does a dry run of the repair of a compacted log, to learn which sources have compacted further than this log.
-    fn pruners(&mut self) -> io::Result<[Pruner<'a>; 2]> {
-        let plan = self.plan;
-        if self.splice.is_some() {
-            let file = Some(&*plan.file);
-            plan.segment
-                .walk(file, BEGINNING, Depth::Full, &mut |part| {
-                    if let Part::Damage(start, block) = part {
-                        self.refill(start, block, &mut |_| Ok(true))?;
-                    }
-                    Ok(true)
-                })?;
-        }
-        Ok([(); 2].map(|()| self.splice.as_mut().map(Splice::pruner).unwrap_or_default()))
-    }
-
-    fn rewrite(
-        &mut self,
-        pruner: &mut Pruner<'_>,
-        repaired: &mut Repaired,
-    ) -> io::Result<CleanedSegment> {
+    fn rewrite(&mut self, repaired: &mut Repaired) -> io::Result<CleanedSegment> {
         let (plan, old) = (self.plan, &self.plan.segment);
         let placeholders = old.aborted.iter().flatten();
         let placeholders = placeholders.filter(|txn| txn.is_placeholder());
         repaired.replay_from = placeholders.map(|txn| txn.first_offset).min();
-        plan.write(old, &*plan.file, |mut target| {
-            target.producers.clone_from(&plan.producers);
-            old.walk(Some(&*plan.file), BEGINNING, Depth::Full, &mut |part| {
-                if self.replicas.source.is_cancelled() {
-                    return Err(io::ErrorKind::Interrupted.into());
-                }
-                match part {
-                    Part::Batch(_, bytes) => append_pruned(&mut target, pruner, bytes)?,
-                    Part::Damage(start, block) => {
-                        let size_before = target.size();
-                        self.refill(start, block, &mut |piece| {
-                            let added = plan.add(piece, &mut target, pruner, repaired);
-                            added.map(|()| true)
-                        })?;
-                        let size = block.end.position - start.position;
-                        let is_restored = size > 0 && target.size() - size_before == size;
-                        let log_start = repaired.log_start.unwrap_or(plan.log_start);
-                        if start.offset < log_start && !is_restored {
-                            repaired.discarded_until = Some(block.end.offset.min(log_start));
-                        }
+        let mut target = Target::create(old, &*plan.file, plan.index_interval)?;
+        target.producers.clone_from(&plan.producers);
+        old.walk(Some(&*plan.file), BEGINNING, Depth::Full, &mut |part| {
+            if self.replicas.source.is_cancelled() {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+            match part {
+                Part::Batch(_, bytes) => target.append(bytes)?,
+                Part::Damage(start, block) => {
+                    let size_before = target.size();
+                    self.refill(start, block, &mut |piece| {
+                        plan.add(piece, &mut target, repaired).map(|()| true)
+                    })?;
+                    let size = block.end.position - start.position;
+                    let is_restored = size > 0 && target.size() - size_before == size;
+                    let log_start = repaired.log_start.unwrap_or(plan.log_start);
+                    if start.offset < log_start && !is_restored {
+                        repaired.discarded_until = Some(block.end.offset.min(log_start));
                     }
                 }
-                Ok(true)
-            })?;
-            let can_index = self.can_index(target.has_damage());
-            target.finish(can_index)
-        })
-    }
-
-    fn fetch(&mut self, from: Offset, start: Point, block: Block) -> io::Result<Offer> {
-        if let Some(splice) = &mut self.splice {
-            return splice.fetch(&mut self.replicas, from, (start, block));
-        }
-        let (wanted, end) = (from.max(self.plan.log_start), block.end.offset);
-        let is_suspected = block.is_suspected_gap(start);
-        Ok(self.replicas.fetch(from, wanted, end, is_suspected))
+            }
+            Ok(true)
+        })?;
+        let can_index = self.can_index(target.has_damage());
+        target.finish(can_index)
     }
 
     /// The backup may end within the block. The remaining batches then come from the local bytes.
@@ -567,7 +406,7 @@ impl<'a> Refill<'a> {
         let (mut next, mut salvaged) = (start.offset, None);
         while next.max(plan.log_start) < end {
             let wanted = next.max(plan.log_start);
-            let mut offer = self.fetch(next, start, block)?;
+            let mut offer = self.replicas.fetch(next, wanted, start, block);
             if let Offer::Nothing { is_final, .. } = &mut offer
                 && next == start.offset
             {
@@ -579,7 +418,7 @@ impl<'a> Refill<'a> {
                 }
             }
             let (piece, reached) = match offer {
-                Offer::Batches(_, batches, reached) => (Piece::Batches(batches), reached),
+                Offer::Batches(batches, reached) => (Piece::Batches(batches), reached),
                 Offer::Deleted(log_start) => (Piece::Deleted(log_start), log_start),
                 Offer::Gap(until) => (Piece::Gap(wanted..until), until),
                 Offer::Nothing {
@@ -643,7 +482,7 @@ impl<'a> Refill<'a> {
         };
         if let Some(next) = salvaged.get(at) {
             // If no bytes are missing from a compacted log, neither are records.
-            let reach = missing.end.plus(self.plan.compacted.is_some().into());
+            let reach = missing.end.plus(self.plan.is_compacted.into());
             let follows = next.position == from.position && next.header.base_offset < reach;
             if follows || next.header.base_offset <= missing.start {
                 return Ok((

@@ -2,8 +2,11 @@
 //!
 //! A batch from another replica is accepted only if its leader epoch is the one that this log has recorded for its offset. Two batches with the same
 //! epoch and offset are the same batch, whether or not the other replica is in sync.
+//!
+//! That does not hold in a compacted log. Replicas compact independently, so a mix of two logs could have a record without its tombstone or its
+//! transaction marker. Such a log accepts only the batches that a block's checksum describes.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::io;
 
 use bytes::Bytes;
@@ -15,10 +18,9 @@ use super::scan::{Depth, FoundBatch, Unchecked, scan_unchecked};
 use super::window::{CHUNK_BYTES, Window};
 use crate::partition::append_as_leader::marker_of;
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
-use crate::segment::transaction_index::AbortedTxn;
 use dohle_base::disk::storage::File;
 use dohle_base::shortfall::Shortfall;
-use dohle_base::types::{NodeId, Offset, ProducerId};
+use dohle_base::types::{NodeId, Offset};
 use dohle_protocol::record_batch::{
     BatchHeader, Batches, LOG_OVERHEAD, MAGIC, stored_prefix, verify_crc,
 };
@@ -34,9 +36,14 @@ pub trait ReplicaSource {
 
     fn read(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer;
 
-    /// Like `read`, but may omit the aborted transactions, so that a replica with a damaged transaction index can respond.
-    fn read_records(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
-        self.read(replica, offset)
+    /// Whether the replica knows of no damaged records in its log. `None` if it is unreachable.
+    fn is_intact(&self, _replica: NodeId) -> Option<bool> {
+        Some(true)
+    }
+
+    /// The source has the batches that this log itself has appended.
+    fn is_journal(&self) -> bool {
+        false
     }
 
     /// A backup, which may reflect an earlier compaction or a different log history. Its batches are used only if they match a block's checksum.
@@ -52,12 +59,8 @@ pub trait ReplicaSource {
 
 #[derive(Debug, Clone)]
 pub enum ReplicaAnswer {
-    Records {
-        /// The batches, starting with the first one that ends at or after the requested offset.
-        records: Bytes,
-        /// The producer and first offset of each aborted transaction in `records`.
-        aborted: Vec<(ProducerId, Offset)>,
-    },
+    /// The batches, starting with the first one that ends at or after the requested offset.
+    Records(Bytes),
     /// The other replica's copy is damaged up to this offset.
     Damaged {
         until: Offset,
@@ -77,8 +80,8 @@ pub enum ReplicaAnswer {
 /// The data that the other replicas can supply at one offset.
 #[derive(Debug)]
 pub(super) enum Offer {
-    /// One replica's verified batches, and the offset up to which they are complete. There are none if compaction has removed them all.
-    Batches(NodeId, Vec<Bytes>, Offset),
+    /// One replica's verified batches, and the offset up to which they are complete.
+    Batches(Vec<Bytes>, Offset),
     /// Retention or DeleteRecords has removed everything below this offset.
     Deleted(Offset),
     /// The suspected gap is legitimate up to this offset: no records were lost.
@@ -93,35 +96,18 @@ pub(super) enum Offer {
     },
 }
 
-impl Offer {
-    /// Only the local bytes can supply batches below `until`.
-    pub fn local_until(until: Offset) -> Self {
-        Self::Nothing {
-            until,
-            is_gap: false,
-            is_final: true,
-        }
-    }
-}
-
 pub(super) struct Replicas<'a> {
     pub source: &'a dyn ReplicaSource,
     pub epochs: &'a LeaderEpochCache,
     pub is_compacted: bool,
-    /// The aborted transactions that this log knows of, if that list is complete.
-    pub aborted: Option<&'a [AbortedTxn]>,
-    /// The first offset of the oldest open transaction. The local cleaner has not passed it.
-    pub first_undecided: Option<Offset>,
     pub high_watermark: Offset,
     pub shortfall: Shortfall,
-    /// The replicas whose batches for some range do not fit this log's compaction yet. The repair waits for them, as for unreachable ones.
-    pub unusable: BTreeSet<NodeId>,
     /// The rest of each replica's last response, and the offset from which it is complete.
     pub unused: HashMap<NodeId, (Offset, Bytes)>,
 }
 
 impl Replicas<'_> {
-    /// Unless the log is known to be compacted, all replicas are compared at each gap. One response then serves all the gaps that it covers.
+    /// All replicas are compared at each gap. One response serves all the gaps that it covers.
     fn read(&mut self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
         let unused = self
             .unused
@@ -137,52 +123,41 @@ impl Replicas<'_> {
             }
             None
         });
-        let answer = match rest {
-            Some(records) => ReplicaAnswer::Records {
-                records,
-                aborted: Vec::new(),
-            },
-            None if self.aborted.is_some() => self.source.read(replica, offset),
-            None => self.source.read_records(replica, offset),
-        };
-        if let ReplicaAnswer::Records { records, .. } = &answer
-            && !self.is_compacted
-        {
+        let answer = rest.map_or_else(|| self.source.read(replica, offset), ReplicaAnswer::Records);
+        if let ReplicaAnswer::Records(records) = &answer {
             self.unused.insert(replica, (offset, records.clone()));
         }
         answer
     }
 
-    /// Asks the other replicas for the batches at `wanted`, which is `from`, or the log start if that is higher. The damage ends at `end`.
-    /// `is_suspected` is set if the damage is only a suspected gap.
-    pub fn fetch(
-        &mut self,
-        from: Offset,
-        wanted: Offset,
-        end: Offset,
-        is_suspected: bool,
-    ) -> Offer {
+    /// Asks the other replicas for the batches at `wanted`, which is `from`, or the log start if that is higher. `from` is within the damaged block.
+    pub fn fetch(&mut self, from: Offset, wanted: Offset, start: Point, block: Block) -> Offer {
+        let (end, is_suspected) = (block.end.offset, block.is_suspected_gap(start));
+        // The cleaner's output has checksums, so a block without one is as the journal has it.
+        let is_own = self.source.is_journal() && block.checksum().is_none();
         let (mut until, mut is_gap, mut deleted) = (end, false, None);
-        let (mut no_better, mut mismatched, mut is_damaged) = (Vec::new(), Vec::new(), false);
+        let (mut no_better, mut mismatched, mut has_existed) = (Vec::new(), Vec::new(), false);
         for replica in self.source.replicas() {
             if self.shortfall.unreachable.contains(&replica) {
                 continue;
             }
             let answer = self.read(replica, wanted);
-            is_damaged |= matches!(answer, ReplicaAnswer::Damaged { .. });
+            has_existed |= matches!(answer, ReplicaAnswer::Damaged { .. });
             match answer {
-                ReplicaAnswer::Records { records, aborted } => {
-                    match self.accept(&records, aborted, from, wanted, end) {
-                        Some((batches, next)) if !batches.is_empty() || self.is_compacted => {
-                            return Offer::Batches(replica, batches, next);
-                        }
-                        Some((_, next)) => {
-                            (until, is_gap) = (until.min(next), true);
-                            no_better.push(replica);
-                        }
-                        None => mismatched.push(replica),
+                ReplicaAnswer::Records(records) => match self.accept(&records, from, wanted, end) {
+                    Some((batches, next))
+                        if batches.is_empty() && (is_suspected || !self.is_compacted) =>
+                    {
+                        (until, is_gap) = (until.min(next), true);
+                        no_better.push(replica);
                     }
-                }
+                    _ if self.is_compacted && !is_own => {
+                        has_existed = true;
+                        self.note_other_compaction(replica);
+                    }
+                    Some((batches, next)) => return Offer::Batches(batches, next),
+                    None => mismatched.push(replica),
+                },
                 ReplicaAnswer::Damaged { until: resumes }
                 | ReplicaAnswer::SuspectsGap { until: resumes } => {
                     no_better.push(replica);
@@ -200,12 +175,12 @@ impl Replicas<'_> {
             }
         }
         let have_all_answered = self.shortfall.unreachable.is_empty();
-        let is_final = have_all_answered || !no_better.is_empty();
+        let is_final =
+            (have_all_answered || !no_better.is_empty()) && self.shortfall.intact.is_empty();
         // A replica whose log ends before the gap may just be lagging, so it confirms the gap only if the gap is below the high watermark.
         let is_confirmed =
             is_gap || have_all_answered && (!no_better.is_empty() || until <= self.high_watermark);
-        // Damaged bytes on another replica prove that the records existed.
-        let is_harmless = is_suspected && mismatched.is_empty() && !is_damaged;
+        let is_harmless = is_suspected && mismatched.is_empty() && !has_existed;
         self.shortfall.equally_damaged.extend(no_better);
         self.shortfall.mismatched.extend(mismatched);
         match deleted.filter(|start| (have_all_answered || is_harmless) && *start > wanted) {
@@ -217,6 +192,19 @@ impl Replicas<'_> {
                 is_final,
             },
         }
+    }
+
+    /// Records whether the replica's whole log could replace this one.
+    fn note_other_compaction(&mut self, replica: NodeId) {
+        let shortfall = &mut self.shortfall;
+        if shortfall.intact.contains(&replica) || shortfall.damaged_elsewhere.contains(&replica) {
+            return;
+        }
+        match self.source.is_intact(replica) {
+            Some(true) => shortfall.intact.insert(replica),
+            Some(false) => shortfall.damaged_elsewhere.insert(replica),
+            None => shortfall.unreachable.insert(replica),
+        };
     }
 
     /// The exact original batches of a damaged block, if a replica has them. The checksum proves this whether or not the log has gaps.
@@ -277,7 +265,6 @@ impl Replicas<'_> {
     fn accept(
         &self,
         records: &Bytes,
-        mut aborted: Vec<(ProducerId, Offset)>,
         from: Offset,
         wanted: Offset,
         end: Offset,
@@ -301,41 +288,9 @@ impl Replicas<'_> {
                 break;
             }
             next = header.next_offset();
-            if !self.is_forgotten_abort(&header, &mut aborted) {
-                batches.push(records.slice_ref(bytes));
-            }
+            batches.push(records.slice_ref(bytes));
         }
         (next > wanted).then_some((batches, next))
-    }
-
-    /// Whether the local cleaner has already removed this aborted batch together with its index entry. If the batch were restored, readers would
-    /// treat it as committed.
-    fn is_forgotten_abort(
-        &self,
-        header: &BatchHeader,
-        theirs: &mut Vec<(ProducerId, Offset)>,
-    ) -> bool {
-        let Some(ours) = self
-            .aborted
-            .filter(|_| self.is_compacted && header.is_transactional())
-        else {
-            return false;
-        };
-        let has_begun = |(producer, first): &(ProducerId, Offset)| {
-            *producer == header.producer_id && *first <= header.base_offset
-        };
-        if header.is_control() {
-            theirs.retain(|txn| !has_begun(txn));
-            return false;
-        }
-        let is_listed = |txn: &AbortedTxn| {
-            txn.producer_id == header.producer_id
-                && (txn.first_offset..txn.last_offset).contains(&header.base_offset)
-        };
-        let is_decided = self
-            .first_undecided
-            .is_none_or(|first| header.base_offset < first);
-        is_decided && theirs.iter().any(has_begun) && !ours.iter().any(is_listed)
     }
 }
 

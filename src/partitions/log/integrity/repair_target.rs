@@ -81,11 +81,7 @@ impl<'a> Target<'a> {
         self.segment.state().blocks.has_damage()
     }
 
-    /// Does nothing if `batch` is empty.
     pub fn append(&mut self, batch: &[u8]) -> io::Result<()> {
-        if batch.is_empty() {
-            return Ok(());
-        }
         let header = BatchHeader::parse(batch).map_err(invalid)?;
         let marker = marker_of(&header, batch).map_err(invalid)?;
         if marker.is_some_and(|marker| !marker.committed) {

@@ -1,6 +1,7 @@
 //! Reads another replica's log in order, and verifies each batch. The offsets of successive calls must not decrease.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -20,9 +21,31 @@ pub(super) enum ReadOutcome {
     Unreachable,
 }
 
+/// Reads the log of `replica`, and returns whether it is intact from its start to the end of `offsets`.
+pub fn has_all_batches(
+    source: &dyn ReplicaSource,
+    replica: NodeId,
+    offsets: Range<Offset>,
+) -> bool {
+    let mut next = match source.read(replica, offsets.start) {
+        ReplicaAnswer::Deleted { log_start } => log_start,
+        _ => offsets.start,
+    };
+    // The local epochs cannot be compared: a copy of a compacted log lacks those whose batches were removed.
+    let epochs = LeaderEpochCache::default();
+    let mut reader = ReplicaReader::new(source, replica, &epochs);
+    while next < offsets.end {
+        let ReadOutcome::Batch(header, _) = reader.seek(next) else {
+            return false;
+        };
+        next = header.next_offset();
+    }
+    true
+}
+
 pub(super) struct ReplicaReader<'a> {
     source: &'a dyn ReplicaSource,
-    pub replica: NodeId,
+    replica: NodeId,
     epochs: &'a LeaderEpochCache,
     batches: VecDeque<(BatchHeader, Bytes)>,
     /// The result of the last read, if it was not a batch.
@@ -41,15 +64,6 @@ impl<'a> ReplicaReader<'a> {
             epochs,
             batches: VecDeque::new(),
             obstacle: None,
-        }
-    }
-
-    /// The replica's log start offset, or `local` if that is higher. `None` if the replica is unreachable.
-    pub fn log_start(&self, local: Offset) -> Option<Offset> {
-        match self.source.read_records(self.replica, local) {
-            ReplicaAnswer::Deleted { log_start } => Some(log_start.max(local)),
-            ReplicaAnswer::Unreachable => None,
-            _ => Some(local),
         }
     }
 
@@ -72,8 +86,8 @@ impl<'a> ReplicaReader<'a> {
         if self.source.is_cancelled() {
             return Some(ReadOutcome::Unreachable);
         }
-        let records = match self.source.read_records(self.replica, offset) {
-            ReplicaAnswer::Records { records, .. } => records,
+        let records = match self.source.read(self.replica, offset) {
+            ReplicaAnswer::Records(records) => records,
             ReplicaAnswer::Damaged { until }
             | ReplicaAnswer::SuspectsGap { until }
             | ReplicaAnswer::Deleted { log_start: until }

@@ -10,7 +10,7 @@ use super::verify::SegmentVerifier;
 use super::window::{CHUNK_BYTES, Window};
 use crate::partition::partition_log::PartitionLog;
 use crate::segment::log_segment::LogSegment;
-use crate::segment::transaction_index::{AbortedTxn, TransactionIndex};
+use crate::segment::transaction_index::AbortedTxn;
 use dohle_base::disk::storage::File;
 use dohle_base::types::Offset;
 
@@ -65,20 +65,6 @@ impl PartitionLog {
 }
 
 impl StoredSegment {
-    /// Reads the whole transaction index of a closed segment again, for a rewrite.
-    pub fn with_all_aborted(&self) -> io::Result<Self> {
-        let mut whole = self.clone();
-        if let (Some(aborted), Some(expected)) = (&mut whole.aborted, self.verifier.aborted) {
-            let (storage, path) = (&*self.verifier.storage, self.verifier.path(".txnindex"));
-            let index = TransactionIndex::of_len(expected.len);
-            match index.read_checksum(storage, &path)? == Some(expected) {
-                true => *aborted = index.all(storage, &path)?,
-                false => whole.aborted = None,
-            }
-        }
-        Ok(whole)
-    }
-
     /// Visits the parts that end after `from`. Returns false if `visit` has ended the walk.
     pub fn walk(
         &self,

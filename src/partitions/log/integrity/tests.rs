@@ -1,6 +1,5 @@
 //! Damages every file of a log in many ways, and checks what is read before and after a repair.
 
-mod compacted_pairs;
 mod compaction;
 mod producers;
 mod transactions;
@@ -122,7 +121,7 @@ fn fixture(stop: Stop) -> Files {
 }
 
 /// Other replicas, as logs in the same process. `None` is unreachable.
-struct Others<'a>(Vec<Option<&'a PartitionLog>>);
+pub(crate) struct Others<'a>(pub Vec<Option<&'a PartitionLog>>);
 
 impl ReplicaSource for Others<'_> {
     fn replicas(&self) -> Vec<NodeId> {
@@ -130,18 +129,6 @@ impl ReplicaSource for Others<'_> {
     }
 
     fn read(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
-        let mut answer = self.read_records(replica, offset);
-        if let ReplicaAnswer::Records { aborted, .. } = &mut answer {
-            let log = self.0[replica.0 as usize].unwrap();
-            let Ok(found) = log.collect_aborted(offset, log.log_end_offset()) else {
-                return ReplicaAnswer::Unreachable;
-            };
-            aborted.extend(found.iter().map(|txn| (txn.producer_id, txn.first_offset)));
-        }
-        answer
-    }
-
-    fn read_records(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
         let Some(log) = self.0[replica.0 as usize] else {
             return ReplicaAnswer::Unreachable;
         };
@@ -157,11 +144,14 @@ impl ReplicaSource for Others<'_> {
             }
             Err(range) => ReplicaAnswer::Damaged { until: range.end },
             Ok(records) if records.is_empty() => ReplicaAnswer::Absent,
-            Ok(records) => ReplicaAnswer::Records {
-                records: records.into(),
-                aborted: Vec::new(),
-            },
+            Ok(records) => ReplicaAnswer::Records(records.into()),
         }
+    }
+
+    fn is_intact(&self, replica: NodeId) -> Option<bool> {
+        let damage = self.0[replica.0 as usize]?.damage().into_iter();
+        let mut ranges = damage.flat_map(|segment| segment.ranges);
+        Some(!ranges.any(|range| range.has_records()))
     }
 }
 
@@ -902,76 +892,6 @@ fn a_start_reads_no_closed_segment_and_a_read_error_is_damage() {
             rustix::io::Errno::IO.raw_os_error(),
         );
         assert_eq!(read(&log, 0, 100).unwrap_err().first, Offset::ZERO);
-    }
-}
-
-#[test]
-fn a_compacted_segment_is_repaired_from_a_replica_that_has_not_compacted_yet() {
-    let mut config = small_segments();
-    config.cleanup_policy.compact = true;
-    let mut logs = [(); 2].map(|()| {
-        opened(
-            &storage_with(&Files::new()),
-            config.clone(),
-            Stop::CrashBeforeCheckpoint,
-        )
-    });
-    for log in &mut logs {
-        for round in 0..60 {
-            let mut keyed = BatchBuilder::new(Offset::ZERO, Compression::None);
-            keyed.append(
-                TimestampMs(1),
-                Some(&[round as u8 % 40]),
-                Some(b"value"),
-                &[],
-            );
-            for (batch, origin) in [
-                (keyed.build(), AppendOrigin::Client),
-                (txn_batch(7, round, 1), AppendOrigin::Client),
-                (txn_marker(7, false, 1), AppendOrigin::Coordinator),
-            ] {
-                log.append_as_leader(&batch, LeaderEpoch(0), origin, TimestampMs(1))
-                    .unwrap();
-            }
-        }
-        flush(log);
-        log.on_high_watermark_updated(Offset(180));
-    }
-    let [mut log, uncompacted] = logs;
-    clean(&mut log, &mut Cleaner::new(1 << 16, 0.9, 4096), 180, 1)
-        .unwrap()
-        .unwrap();
-    log.close_clean().unwrap();
-    let files = files_of(&*log.storage);
-    // No CRC covers the base offset, and a damaged base offset that falls into a gap is still in order.
-    let first = &segments(&files)[0];
-    let storage = storage_with(&Harm::Flip(7, 1).apply(&files, first));
-    let mut log = open(
-        storage,
-        Path::new(DIR),
-        open_log(config, true, 180),
-        &|_| {},
-    )
-    .unwrap();
-    assert!(read(&log, 0, 100).is_err());
-    assert_eq!(
-        repair(&mut log, &Others(vec![Some(&uncompacted)]), None),
-        None
-    );
-    let (original, aborted) = (
-        readable(&uncompacted),
-        log.collect_aborted(Offset::ZERO, Offset(180)).unwrap(),
-    );
-    for (offset, bytes) in readable(&log) {
-        let header = BatchHeader::parse(&bytes).unwrap();
-        if header.is_transactional() && !header.is_control() && header.records_count > 0 {
-            assert!(
-                aborted.iter().any(|txn| txn.first_offset.0 == offset),
-                "{offset} is no longer aborted"
-            );
-        } else if !header.is_transactional() {
-            assert_eq!(bytes, original[&offset]);
-        }
     }
 }
 

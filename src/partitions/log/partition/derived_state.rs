@@ -2,22 +2,84 @@
 //!
 //! Producers, open and aborted transactions and the last stable offset are a function of the log's batches and of three markers: the log start offset,
 //! the high watermark and the expiry marker. Opening, truncation, a reset, a repair and a move all end in `set_producers`, which applies the markers.
+//! Every replay begins with `Sources::load_snapshot`, which removes the transactions that compaction has ended since the snapshot.
 
 use std::io;
 use std::ops::Range;
 
 use super::partition_log::PartitionLog;
-use crate::producers::producer_recovery::Replayed;
+use crate::producers::producer_recovery::{Replayed, Sources};
+use crate::producers::producer_state_manager::ProducerStateManager;
 use crate::segment::log_segment::{LogSegment, WalkStep};
 use dohle_base::types::{Offset, ProducerId};
+use dohle_protocol::record_batch::BatchHeader;
 
-/// What a log still has of a transaction's batches.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Remains {
-    Nothing,
-    Batches,
-    /// No intact batch remains, but the transaction's offsets include damage.
-    Unknown,
+impl Sources<'_> {
+    /// The newest snapshot at or below `up_to`, and its offset.
+    ///
+    /// The cleaner removes a marker only after all batches of its transaction, so a transaction that still has a batch stays open. The cleaner
+    /// checkpoint alone cannot show this, because an unclean election can truncate the marker of a transaction that the cleaner has passed.
+    pub(crate) fn load_snapshot(
+        &self,
+        segments: &[LogSegment],
+        up_to: Offset,
+    ) -> io::Result<(ProducerStateManager, Offset)> {
+        let Some((mut state, offset)) = self.snapshots.load(up_to)? else {
+            return Ok((ProducerStateManager::default(), self.replay_start));
+        };
+        let Some((cleaned_below, active)) = self.cleaned_below.zip(segments.last()) else {
+            return Ok((state, offset));
+        };
+        for (first, producer) in state.open_transactions() {
+            let end = state.last_offset(producer).unwrap_or(first).plus(1);
+            let is_cleaned = end <= cleaned_below;
+            // The checkpoint may be lost. Retention, however, can delete the batches of an open transaction, and the cleaner skips the active segment.
+            if !is_cleaned && (first < self.log_start || end > active.base_offset()) {
+                continue;
+            }
+            let find = |offsets| self.first_batch_of(producer, segments, offsets);
+            let has_ended = match find(first.max(self.log_start)..end)? {
+                (Some(_), _) => false,
+                (None, false) => true,
+                // Damage hides the batches, but the cleaner has already removed any aborted records. A remaining marker needs its index entry.
+                (None, true) if is_cleaned => {
+                    let (next, _) = find(end..Offset(i64::MAX))?;
+                    next.is_none_or(|next| !next.is_control())
+                }
+                (None, true) => false,
+            };
+            if has_ended {
+                state.end_transaction(producer);
+            }
+        }
+        Ok((state, offset))
+    }
+
+    /// The producer's first intact batch within `offsets`, and whether the search has passed damage.
+    fn first_batch_of(
+        &self,
+        producer: ProducerId,
+        segments: &[LogSegment],
+        offsets: Range<Offset>,
+    ) -> io::Result<(Option<BatchHeader>, bool)> {
+        let mut has_damage = false;
+        for segment in segments {
+            let mut rest = offsets.clone();
+            while let Some(step) = segment.walk(self.storage, self.epochs, &mut rest)? {
+                let WalkStep::Batches(batches) = step else {
+                    has_damage = true;
+                    continue;
+                };
+                let own = batches.iter().map(|batch| batch.header).find(|header| {
+                    header.producer_id == producer && offsets.contains(&header.last_offset())
+                });
+                if own.is_some() {
+                    return Ok((own, has_damage));
+                }
+            }
+        }
+        Ok((None, has_damage))
+    }
 }
 
 impl PartitionLog {
@@ -37,67 +99,13 @@ impl PartitionLog {
     }
 
     /// Installs the result of a replay of the local segments.
-    pub(crate) fn set_replayed_producers(&mut self, mut replayed: Replayed) -> io::Result<()> {
+    pub(crate) fn set_replayed_producers(&mut self, mut replayed: Replayed) {
         if self.is_tiered {
             // Keep the producers that are known from the remote tier, because the snapshot at the first segment may be missing or damaged.
             let remote = self.producers.before(self.first_base_offset());
             replayed.state.add_missing(remote);
         }
         self.set_producers(replayed);
-        self.end_compacted_transactions(false)
-    }
-
-    /// Ends the transactions that a snapshot lists as open, and whose markers the cleaner has removed since. The cleaner removes a marker only after
-    /// all batches of its transaction, so a transaction that still has a batch is open. The cleaner checkpoint alone cannot show this, because an
-    /// unclean election can truncate the marker of a transaction that the cleaner has passed. With `despite_damage`, it decides where damage hides the batches.
-    pub(crate) fn end_compacted_transactions(&mut self, despite_damage: bool) -> io::Result<()> {
-        let active = self.segments.last().map(LogSegment::base_offset);
-        for (first, producer) in self.producers.open_transactions() {
-            let last = self.producers.last_offset(producer).unwrap_or(first);
-            let is_cleaned = last < self.cleaning.cleaned_below();
-            // The checkpoint may be lost. Retention, however, can delete the batches of an open transaction, and the cleaner skips the active segment.
-            let may_be_cleaned = self.may_be_compacted()
-                && first >= self.log_start
-                && active.is_some_and(|active| last < active);
-            if !is_cleaned && !may_be_cleaned {
-                continue;
-            }
-            match self.remains_of(producer, first.max(self.log_start)..last.plus(1))? {
-                Remains::Nothing => self.producers.end_transaction(producer),
-                Remains::Unknown if is_cleaned && despite_damage => {
-                    self.producers.end_transaction(producer);
-                }
-                Remains::Unknown if is_cleaned => {
-                    let earlier = self.producers_unknown_from.unwrap_or(first);
-                    self.producers_unknown_from = Some(earlier.min(first));
-                }
-                Remains::Batches | Remains::Unknown => {}
-            }
-        }
-        Ok(())
-    }
-
-    fn remains_of(&self, producer: ProducerId, offsets: Range<Offset>) -> io::Result<Remains> {
-        let mut remains = Remains::Nothing;
-        for (at, segment) in self.segments.iter().enumerate() {
-            if self.end_of(at) <= offsets.start || segment.base_offset() >= offsets.end {
-                continue;
-            }
-            let mut rest = offsets.clone();
-            while let Some(step) = segment.walk(&*self.storage, &self.epochs, &mut rest)? {
-                let WalkStep::Batches(batches) = step else {
-                    remains = Remains::Unknown;
-                    continue;
-                };
-                let mut headers = batches.iter().map(|batch| &batch.header);
-                if headers.any(|header| {
-                    header.producer_id == producer && offsets.contains(&header.last_offset())
-                }) {
-                    return Ok(Remains::Batches);
-                }
-            }
-        }
-        Ok(remains)
     }
 
     /// Transactions that ended below the high watermark become stable.

@@ -203,6 +203,7 @@ impl PartitionLog {
             .producers_unknown_from
             .filter(|from| *from < self.log_end);
         producers.unknown_from = producers.unknown_from.into_iter().chain(earlier).min();
-        self.set_replayed_producers(producers)
+        self.set_replayed_producers(producers);
+        Ok(())
     }
 }

@@ -320,6 +320,8 @@ pub(crate) struct Sources<'a> {
     /// The start of a replay that finds no snapshot.
     pub(crate) replay_start: Offset,
     pub(crate) expiry: ExpiryMarker,
+    /// The offset that a cleaning is known to have reached. `None` if the log was never compacted.
+    pub(crate) cleaned_below: Option<Offset>,
 }
 
 impl Sources<'_> {
@@ -329,10 +331,7 @@ impl Sources<'_> {
         segments: &[LogSegment],
         offset: Offset,
     ) -> io::Result<(Replayed, Offset)> {
-        let (mut state, from) = self
-            .snapshots
-            .load(offset)?
-            .unwrap_or((ProducerStateManager::default(), self.replay_start));
+        let (mut state, from) = self.load_snapshot(segments, offset)?;
         state.set_expiry_marker(self.expiry.within(self.epochs));
         let mut producers = Replayed::from(state);
         let first = segments
@@ -381,6 +380,7 @@ impl PartitionLog {
             log_start: self.log_start,
             replay_start: self.replay_start(),
             expiry: self.expiry_marker(),
+            cleaned_below: self.cleaned_below(),
         };
         sources.producers_at(&self.segments, offset)
     }
@@ -451,8 +451,8 @@ impl PartitionLog {
         }
         self.irreversibly(self.log_end, |log| {
             let producers = log.reindex_transactions()?;
-            log.set_replayed_producers(producers)?;
-            log.end_compacted_transactions(despite_damage)
+            log.set_replayed_producers(producers);
+            Ok(())
         })?;
         self.manifest.is_stale = true;
         self.producers_unknown_from.take_if(|_| despite_damage);
@@ -469,6 +469,7 @@ impl PartitionLog {
             log_start: self.log_start,
             replay_start: self.replay_start(),
             expiry: self.expiry_marker(),
+            cleaned_below: self.cleaned_below(),
         };
         // Replay from the newest snapshot, because a transaction may have begun long before the damage. The earlier segments were indexed correctly.
         let newest = snapshots

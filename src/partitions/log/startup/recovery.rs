@@ -46,6 +46,13 @@ pub struct OpenLog {
     pub cleaned_below: Offset,
 }
 
+impl OpenLog {
+    /// See `Sources::cleaned_below`.
+    pub(super) fn cleaned(&self) -> Option<Offset> {
+        (self.was_compacted || self.config.cleanup_policy.compact).then_some(self.cleaned_below)
+    }
+}
+
 /// Opens an existing log. `progress` is called with the bytes that recovery reads.
 pub fn open(
     storage: Arc<dyn Storage>,
@@ -88,7 +95,7 @@ fn open_files(
     progress: &dyn Fn(u64),
     keeps_short: bool,
 ) -> io::Result<(PartitionLog, Offset)> {
-    let is_dense = !open.was_compacted && !open.config.cleanup_policy.compact;
+    let is_dense = open.cleaned().is_none();
     let dir: Arc<Path> = dir.into();
     if !open.clean {
         redo_manifest(&*storage, &dir)?;
@@ -145,6 +152,7 @@ fn open_files(
         log_start,
         replay_start: log_start,
         expiry,
+        cleaned_below: open.cleaned(),
     };
     let (producers, snapshot_offset) = match recovered {
         // After a crash, the snapshot files may be stale.
@@ -179,7 +187,6 @@ fn open_files(
     log.on_opened(!epochs_changed);
     log.retract_manifest_from(log_end)?;
     log.cleaning.on_opened(open.cleaned_below.min(log_end));
-    log.end_compacted_transactions(false)?;
     // A node may hold far more logs than it may have open files.
     log.segments.iter().for_each(LogSegment::close_file);
     Ok((log, open.log_start))
@@ -374,6 +381,7 @@ impl<'a> OpeningLog<'a> {
                     log_start: self.open.log_start,
                     replay_start: self.open.log_start,
                     expiry: contents.expiry,
+                    cleaned_below: self.open.cleaned(),
                 };
                 let (mut producers, _) = sources.producers_at(earlier, segment.base_offset())?;
                 sources.rebuild_aborted(segment, &mut producers)?;

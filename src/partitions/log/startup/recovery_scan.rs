@@ -87,6 +87,7 @@ impl Recovery<'_> {
             log_start: self.open.log_start,
             replay_start: self.open.log_start,
             expiry: self.expiry,
+            cleaned_below: self.open.cleaned(),
         };
         (self.producers, _) = sources.producers_at(segments, from)?;
         self.last_epoch = self.recorded_epochs.epoch_of(from.plus(-1));
@@ -100,8 +101,7 @@ impl Recovery<'_> {
             let base_offset = segment.base_offset();
             // A gap before this segment normally means that the end of the previous segment was lost. There are two exceptions: compaction may have made the
             // gap, or the previous segment's relative offsets could not span it. Unlike dohle, Kafka also compacts above the recovery point.
-            let by_kafka = (self.open.config.cleanup_policy.compact || self.open.was_compacted)
-                && !self.open.has_journal;
+            let by_kafka = self.open.cleaned().is_some() && !self.open.has_journal;
             let could_reach = base_offset.0.saturating_sub(before.0) - 1 <= LARGEST_RELATIVE_OFFSET;
             let durable = match self.is_dense {
                 true => self.durable_end,

@@ -11,6 +11,7 @@ mod kinds;
 mod node;
 mod observations;
 mod operations;
+mod other_cleaners;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -42,6 +43,14 @@ const RARE_INTERRUPTIONS: &[u64] = &[
 const RARE_LATE_REPAIRS: &[u64] = &[
     511, // A damaged marker is deleted before its repair.
 ];
+
+/// A pinned run has no tombstones, because they would change its sequence.
+fn is_pinned(seed: u64) -> bool {
+    let mut lists = RARE_SEQUENCES
+        .iter()
+        .chain([&RARE_INTERRUPTIONS, &RARE_LATE_REPAIRS]);
+    lists.any(|seeds| seeds.contains(&seed))
+}
 
 fn seeds(variable: &str, default: u64) -> Range<u64> {
     let number = |name| std::env::var(name).ok().map(|text| text.parse().unwrap());
@@ -135,6 +144,28 @@ fn twins_are_indistinguishable_after_a_late_repair() {
         });
     }
     assert_eq!(failures.0, 0, "failed runs");
+}
+
+#[test]
+fn twins_are_indistinguishable_after_a_repair_from_other_cleaners() {
+    let (mut outcomes, mut failures) = (BTreeMap::<_, usize>::new(), Failures::default());
+    for seed in seeds("DOHLE_TWIN_SEEDS", 48) {
+        failures.catch(|| {
+            let mut run = Run::new(seed, true);
+            for _ in 0..4 {
+                run.write_and_compact();
+                *outcomes
+                    .entry(run.repair_from_other_cleaners())
+                    .or_default() += 1;
+                run.check();
+            }
+        });
+    }
+    assert_eq!(failures.0, 0, "failed runs");
+    println!("{outcomes:?}");
+    if std::env::var("DOHLE_TWIN_SEED").is_err() {
+        assert!(outcomes.len() >= 4 && outcomes.values().all(|count| *count >= 5));
+    }
 }
 
 #[test]

@@ -23,7 +23,7 @@ pub(super) async fn unrepaired(node: &Node) -> Vec<DamagedReplica> {
 
 fn lacks_records(replica: &DamagedReplica) -> bool {
     matches!(replica.state, RepairState::NoCopy | RepairState::Waiting(_))
-        && replica.files.iter().any(|file| file.offsets.is_some())
+        && replica.lacks_records()
 }
 
 /// Whether deleting the topic makes the link copy it again.
@@ -70,6 +70,7 @@ mod tests {
             partition: 0,
             state,
             files: vec![file],
+            alternatives: Vec::new(),
         }
     }
 

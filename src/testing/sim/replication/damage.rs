@@ -112,7 +112,6 @@ impl ReplicaSource for Replicas<'_> {
             read.log_start_offset,
             read.diverging,
             records.into(),
-            Vec::new(),
         );
         match (self.mistake, answer) {
             (InjectedBug::DamageConfirmsGap, ReplicaAnswer::Damaged { until }) => {
@@ -121,6 +120,14 @@ impl ReplicaSource for Replicas<'_> {
             (InjectedBug::HolesAccepted, _) => ReplicaAnswer::Absent,
             (_, answer) => answer,
         }
+    }
+
+    fn is_intact(&self, replica: NodeId) -> Option<bool> {
+        let partition = self.cluster.nodes[replica.0 as usize - 1]
+            .partition
+            .as_ref()?;
+        let report = partition.damage_report();
+        Some(!report.is_some_and(|report| report.ranges.iter().any(|range| range.has_records())))
     }
 }
 

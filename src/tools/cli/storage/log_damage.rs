@@ -337,6 +337,12 @@ pub(crate) fn skip(args: Skip, config: &BrokerConfig) -> Result<(), String> {
             "Warning: {state}. The records are repaired automatically once a good copy is reachable. Skip them only if that copy is permanently lost."
         ));
     }
+    if let Some(damaged) = replica.iter().find(|own| !own.alternatives.is_empty()) {
+        println_line(&format!(
+            "Warning: some of these records are intact on {}, where other offsets are damaged. All replicas will copy this broker's log. To keep another broker's log instead, run the command there.",
+            damaged.listed_alternatives()
+        ));
+    }
     println_line(
         "If the cluster has backups in a bucket, only the newest was searched. After a skip, the next backup also lacks these records. In a compacted topic, a key can return to an earlier value, even if it was deleted.",
     );
@@ -438,6 +444,7 @@ mod tests {
                 partition: 0,
                 state,
                 files: files.into(),
+                alternatives: Vec::new(),
             };
             let ranges = ranges_to_skip(Some(&replica), &Scope::default(), wanted.parse().ok());
             ranges.map(|ranges| {

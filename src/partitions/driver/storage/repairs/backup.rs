@@ -77,9 +77,6 @@ impl ReplicaSource for Backup<'_> {
             return ReplicaAnswer::Unreachable;
         };
         self.last.replace(Some((offsets, records.clone())));
-        // No list of aborted transactions is needed. The repair accepts only bytes identical to the original local ones, so the local transaction
-        // index still applies.
-        let aborted = Vec::new();
-        ReplicaAnswer::Records { records, aborted }
+        ReplicaAnswer::Records(records)
     }
 }

@@ -18,7 +18,8 @@ use crate::partition::Partition;
 use crate::storage::repair_signals::SUSPECTED_GAP;
 use dohle_base::cold::ColdSort;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, ProducerId};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset};
+use dohle_explain::damage::DamagedReplica;
 use dohle_log::integrity::{ReplicaAnswer, ReplicaSource};
 use dohle_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ReplicaState};
 use dohle_protocol::messages::fetch_response::PartitionData;
@@ -29,8 +30,6 @@ pub const REPAIR_REPLICA_ID: NodeId = NodeId(-100);
 pub(super) const FETCH_BYTES: i32 = 4 << 20;
 /// A repair starts with small responses, which a slow connection can deliver within the timeout.
 pub(super) const FIRST_FETCH_BYTES: i32 = 256 << 10;
-const READ_UNCOMMITTED: i8 = 0;
-const READ_COMMITTED: i8 = 1;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Peers<'a> {
@@ -51,12 +50,7 @@ fn next_fetch_bytes(received_bytes: usize, elapsed: Duration) -> i32 {
 }
 
 impl Peers<'_> {
-    async fn fetch(
-        &self,
-        replica: NodeId,
-        offset: Offset,
-        isolation_level: i8,
-    ) -> Option<PartitionData> {
+    async fn fetch(&self, replica: NodeId, offset: Offset) -> Option<PartitionData> {
         let (max_bytes, started) = (self.fetch_bytes.get(), Instant::now());
         let wanted = FetchPartition::default()
             .with_partition(self.partition.index.0)
@@ -69,7 +63,6 @@ impl Peers<'_> {
             .with_replica_state(
                 ReplicaState::default().with_replica_id(BrokerId(REPAIR_REPLICA_ID.0)),
             )
-            .with_isolation_level(isolation_level)
             .with_max_bytes(max_bytes)
             .with_topics(vec![topic]);
         let response = tokio::select! {
@@ -83,8 +76,10 @@ impl Peers<'_> {
             .set(next_fetch_bytes(received_bytes, started.elapsed()));
         Some(data)
     }
+}
 
-    fn read_as(&self, replica: NodeId, offset: Offset, isolation_level: i8) -> ReplicaAnswer {
+impl ReplicaSource for Peers<'_> {
+    fn read(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
         if replica == REMOTE_TIER {
             return remote_tier::read(self.replicas, self.partition, offset);
         }
@@ -95,10 +90,7 @@ impl Peers<'_> {
             .broker(replica)
             .is_some_and(|broker| !broker.fenced);
         let Some(data) = is_up
-            .then(|| {
-                self.runtime
-                    .block_on(self.fetch(replica, offset, isolation_level))
-            })
+            .then(|| self.runtime.block_on(self.fetch(replica, offset)))
             .flatten()
         else {
             return ReplicaAnswer::Unreachable;
@@ -109,23 +101,13 @@ impl Peers<'_> {
             Some(ErrorCode::CorruptMessage) => return ReplicaAnswer::Damaged { until: offset },
             _ => return ReplicaAnswer::Unreachable,
         }
-        let aborted = data.aborted_transactions.unwrap_or_default().into_iter();
-        let aborted = aborted.map(|txn| (ProducerId(txn.producer_id.0), Offset(txn.first_offset)));
         let diverging = &data.diverging_epoch;
         let damage = Some((LeaderEpoch(diverging.epoch), Offset(diverging.end_offset)))
             .filter(|(_, end)| end.0 >= 0);
         let records = data.records.unwrap_or_default();
-        answer_of(
-            offset,
-            Offset(data.log_start_offset),
-            damage,
-            records,
-            aborted.collect(),
-        )
+        answer_of(offset, Offset(data.log_start_offset), damage, records)
     }
-}
 
-impl ReplicaSource for Peers<'_> {
     /// The leader first, then the ISR. The remote tier comes last, because downloads cost money.
     fn replicas(&self) -> Vec<NodeId> {
         let image = self.replicas.cluster.metadata();
@@ -145,12 +127,16 @@ impl ReplicaSource for Peers<'_> {
         others
     }
 
-    fn read(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
-        self.read_as(replica, offset, READ_COMMITTED)
-    }
-
-    fn read_records(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
-        self.read_as(replica, offset, READ_UNCOMMITTED)
+    /// The remote tier lacks the end of the log.
+    fn is_intact(&self, replica: NodeId) -> Option<bool> {
+        if replica == REMOTE_TIER {
+            return Some(false);
+        }
+        let damaged = self.runtime.block_on(self.replicas.damage_on(replica))?;
+        let (topic, index) = (&*self.partition.topic, self.partition.index.0);
+        let mut own =
+            (damaged.iter()).filter(|other| other.topic == topic && other.partition == index);
+        Some(!own.any(DamagedReplica::lacks_records))
     }
 
     fn backup(&self) -> Option<&dyn ReplicaSource> {
@@ -168,14 +154,13 @@ pub fn answer_of(
     log_start: Offset,
     damage: Option<(LeaderEpoch, Offset)>,
     records: Bytes,
-    aborted: Vec<(ProducerId, Offset)>,
 ) -> ReplicaAnswer {
     match damage {
         Some((SUSPECTED_GAP, until)) => ReplicaAnswer::SuspectsGap { until },
         Some((_, until)) => ReplicaAnswer::Damaged { until },
         None if log_start > offset => ReplicaAnswer::Deleted { log_start },
         None if records.is_empty() => ReplicaAnswer::Absent,
-        None => ReplicaAnswer::Records { records, aborted },
+        None => ReplicaAnswer::Records(records),
     }
 }
 

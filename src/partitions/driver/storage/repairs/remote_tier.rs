@@ -10,8 +10,8 @@ use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, Offset};
 use dohle_explain::damage::OBJECT_STORE;
+use dohle_log::FetchedSlice;
 use dohle_log::integrity::ReplicaAnswer;
-use dohle_log::{AbortedTxn, FetchedSlice};
 
 pub(super) const REMOTE_TIER: NodeId = NodeId(OBJECT_STORE);
 /// How long a repair waits for a download. The download continues after this time, so the next attempt may find it complete.
@@ -39,7 +39,7 @@ pub(super) fn read(replicas: &Replicas, partition: &Partition, offset: Offset) -
     let (deadline, repairs) = (Instant::now() + DOWNLOAD_TIMEOUT, &replicas.repairs);
     loop {
         return match remote.read(&range, &request) {
-            RemoteRead::Ready(slice, aborted) => records(&slice, &aborted),
+            RemoteRead::Ready(slice, _) => records(&slice),
             RemoteRead::Loading
                 if Instant::now() < deadline && repairs.scrubber.sleep(POLL_INTERVAL) =>
             {
@@ -56,16 +56,10 @@ pub(super) fn read(replicas: &Replicas, partition: &Partition, offset: Offset) -
     }
 }
 
-fn records(slice: &FetchedSlice, aborted: &[AbortedTxn]) -> ReplicaAnswer {
+fn records(slice: &FetchedSlice) -> ReplicaAnswer {
     let mut records = vec![0; slice.len as usize];
     if read_exact_at(&*slice.file, &mut records, slice.position).is_err() {
         return ReplicaAnswer::Unreachable;
     }
-    let aborted = aborted.iter();
-    ReplicaAnswer::Records {
-        records: records.into(),
-        aborted: aborted
-            .map(|txn| (txn.producer_id, txn.first_offset))
-            .collect(),
-    }
+    ReplicaAnswer::Records(records.into())
 }

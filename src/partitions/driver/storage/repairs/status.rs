@@ -33,6 +33,7 @@ pub fn damaged_replicas(replicas: &Replicas) -> Vec<DamagedReplica> {
                     RepairStatus::Failing(error) => RepairState::Failing(error),
                 },
                 files: report.ranges.iter().map(DamagedFile::from).collect(),
+                alternatives: report.alternatives,
             })
         });
     let mut damaged: Vec<DamagedReplica> = damaged.collect();

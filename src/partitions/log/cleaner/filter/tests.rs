@@ -398,23 +398,3 @@ fn a_damaged_batch_is_an_error_and_gets_no_new_crc() {
         assert!(filtered.is_err() && out.is_empty(), "byte {at}");
     }
 }
-
-#[test]
-fn a_repair_fails_only_for_a_batch_that_a_larger_broker_could_have_compacted() {
-    let (least, most) = (limit_within(0), limit_within(usize::MAX));
-    let retain = |memory_bytes, value_bytes| {
-        let mut builder = builder(Compression::Zstd);
-        builder.append(TimestampMs(1), Some(b"a"), Some(&vec![0; value_bytes]), &[]);
-        fill(&mut builder, &[("a", true)]);
-        let batch = builder.build();
-        let header = BatchHeader::parse(&batch).unwrap();
-        retain_records_within(memory_bytes, &header, &batch, |record| record.offset.0 > 10)
-            .map(|retained| retained.map(|batch| offsets(&batch)))
-            .map_err(|error| error.to_string())
-    };
-    assert_eq!(retain(0, least / 2), Ok(Some(vec![11])));
-    assert_eq!(retain(most, 2 * least), Ok(Some(vec![11])));
-    let error = retain(0, 2 * least).unwrap_err();
-    assert!(error.contains("raise memory.budget.bytes"), "{error}");
-    assert_eq!(retain(most, 2 * most), Ok(None));
-}

@@ -4,12 +4,13 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
+use crate::integrity::has_all_batches;
 use dohle_base::types::{ProducerEpoch, ProducerId};
 use dohle_protocol::record_batch::Records;
 
 const DAY_MS: i64 = 86_400_000;
 
-pub(super) type Table = BTreeMap<Vec<u8>, Vec<u8>>;
+type Table = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn compacted() -> LogConfig {
     let mut config = LogConfig {
@@ -20,7 +21,7 @@ fn compacted() -> LogConfig {
     config
 }
 
-pub(super) fn reopened(storage: Arc<dyn Storage>) -> PartitionLog {
+fn reopened(storage: Arc<dyn Storage>) -> PartitionLog {
     open(
         storage,
         Path::new(DIR),
@@ -78,7 +79,7 @@ fn apply(table: &mut Table, key: &[u8], value: Option<&[u8]>) {
 }
 
 /// Compacts the log. Tombstones and markers that an earlier call has already seen are removed as expired.
-pub(super) fn compact(log: &mut PartitionLog, day: i64) {
+fn compact(log: &mut PartitionLog, day: i64) {
     let end = log.log_end_offset().0;
     let mut cleaner = Cleaner::new(1 << 16, 0.9, 4096);
     if let Some(result) = clean(log, &mut cleaner, end, day * 2 * DAY_MS) {
@@ -86,7 +87,7 @@ pub(super) fn compact(log: &mut PartitionLog, day: i64) {
     }
 }
 
-pub(super) fn table_of(log: &PartitionLog) -> Table {
+fn table_of(log: &PartitionLog) -> Table {
     let mut table = Table::new();
     for batch in committed(log) {
         for record in Records::new(&batch, 1 << 20).unwrap().iter() {
@@ -131,6 +132,20 @@ fn damaged_files(log: &mut PartitionLog, random: &mut StdRng) -> Files {
     harm.apply(&files, name)
 }
 
+/// Like a follower, copies the whole log if no repair in place is possible.
+fn repaired_or_replaced(mut log: PartitionLog, source: &PartitionLog) -> PartitionLog {
+    let others = Others(vec![Some(source)]);
+    let Some(shortfall) = repair(&mut log, &others, None) else {
+        return log;
+    };
+    assert_eq!(shortfall.intact, [NodeId(0)].into());
+    let offsets = Offset::ZERO..log.log_end_offset();
+    assert!(has_all_batches(&others, NodeId(0), offsets));
+    let mut copy = copy_of(source);
+    copy.on_high_watermark_updated(copy.log_end_offset());
+    copy
+}
+
 #[test]
 fn a_repair_changes_no_key_whichever_cleaner_is_ahead() {
     let seeds = std::env::var("DOHLE_SIM_SEEDS").map_or(60, |seeds| seeds.parse().unwrap());
@@ -139,11 +154,8 @@ fn a_repair_changes_no_key_whichever_cleaner_is_ahead() {
         let ([mut old, source], mut table) = replicas(random);
         let mut files = damaged_files(&mut old, random);
         files.retain(|name, _| seed % 2 == 0 || !name.contains(".snapshot"));
-        let mut log = reopened(storage_with(&files));
-        // An interrupted pass leaves no checkpoint.
-        log.set_cleaner_checkpoint(old.cleaner_checkpoint().filter(|_| seed % 3 > 0));
-        let shortfall = repair(&mut log, &Others(vec![Some(&source)]), None);
-        assert_eq!(shortfall, None, "seed {seed}");
+        let log = reopened(storage_with(&files));
+        let log = repaired_or_replaced(log, &source);
         assert_eq!(table_of(&log), table, "seed {seed}");
         let copy = copy_of(&log);
         assert_eq!(copy.producers().first_undecided_offset(), None, "{seed}");
@@ -160,116 +172,55 @@ fn a_repair_changes_no_key_whichever_cleaner_is_ahead() {
     }
 }
 
-#[test]
-fn replicas_with_different_damaged_batches_repair_each_other() {
-    let seeds = std::env::var("DOHLE_SIM_SEEDS").map_or(60, |seeds| seeds.parse().unwrap());
-    // In run 117, a source lacks a commit marker, and the producer's next transaction is aborted.
-    let fails = |seed: &u64| std::panic::catch_unwind(|| repair_each_other(*seed)).is_err();
-    let failed: Vec<_> = (0..seeds).chain([117]).filter(fails).collect();
-    assert!(failed.is_empty(), "failed seeds: {failed:?}");
-}
-
-fn repair_each_other(seed: u64) {
-    let random = &mut StdRng::seed_from_u64(seed);
-    let ([mut old, _], table) = replicas(random);
-    old.close_clean().unwrap();
-    let files = files_of(&*old.storage);
-    let mut names = segments(&files);
-    names.retain(|name| batch_starts(&files[name]).len() > 5);
-    let name = &names[random.random_range(0..names.len())];
-    let mut bounds = batch_starts(&files[name]);
-    bounds.push(files[name].len());
-    let first = random.random_range(0..bounds.len() - 5);
-    let batches = rand::seq::index::sample(random, 5, 3).into_iter();
-    let damaged = |at: usize| {
-        let mut files = files.clone();
-        files.get_mut(name).unwrap()[bounds[first + at]..bounds[first + at + 1]].fill(0xa5);
-        files.retain(|name, _| seed.is_multiple_of(2) || !name.ends_with(".txnindex"));
-        let mut log = reopened(storage_with(&files));
-        log.set_cleaner_checkpoint(old.cleaner_checkpoint());
+/// Two replicas with damage in different batches of one block. With `is_in_header`, the damage also hides the other batches of that block.
+fn damaged_pair(is_in_header: bool) -> ([PartitionLog; 2], Table) {
+    let mut logs = [(); 2].map(|()| reopened(storage_with(&Files::new())));
+    let mut table = Table::new();
+    write(&mut logs, &mut table, &mut StdRng::seed_from_u64(1));
+    let mut batches = [1, 4].into_iter();
+    let logs = logs.map(|mut old| {
+        compact(&mut old, 1);
+        old.close_clean().unwrap();
+        let mut files = files_of(&*old.storage);
+        let bytes = files.get_mut(&segments(&files)[0]).unwrap();
+        let (starts, at) = (batch_starts(bytes), batches.next().unwrap());
+        let start = starts[at] + if is_in_header { 0 } else { 61 };
+        bytes[start..starts[at + 1]].fill(0xa5);
+        let log = reopened(storage_with(&files));
         log.scrub_now().unwrap();
         log
-    };
-    let mut logs: Vec<_> = batches.map(damaged).collect();
-    for _attempt in 0..12 {
-        let mut log = logs.remove(0);
-        repair(&mut log, &Others(logs.iter().map(Some).collect()), None);
-        logs.push(log);
-    }
-    for log in &logs {
-        assert_eq!(log.damage(), [], "seed {seed}");
-        assert_eq!(table_of(log), table, "seed {seed}");
-        assert_eq!(last_batches(log), last_batches(&old), "seed {seed}");
-    }
+    });
+    (logs, table)
 }
 
-/// A deleted key may return, and a repair may wait for the source's cleaner: see "Limits of repair" in the manual.
 #[test]
-fn damaged_replicas_whose_cleaners_differ_lose_no_key() {
-    let seeds = std::env::var("DOHLE_SIM_SEEDS").map_or(40, |seeds| seeds.parse().unwrap());
-    let repairs = |seed: u64| {
-        let random = &mut StdRng::seed_from_u64(seed);
-        let (logs, table) = replicas(random);
-        let near = random.random_range(0..logs[0].log_end_offset().0 - 40);
-        let mut logs = Vec::from(logs.map(|mut old| {
-            old.close_clean().unwrap();
-            let mut files = files_of(&*old.storage);
-            let offset = Offset(near + random.random_range(0..15));
-            let batch = old.read(offset, 0, old.log_end_offset(), true);
-            let batch = batch.unwrap().unwrap();
-            let name = format!("{:020}.log", batch.first_offset.0);
-            let name = segments(&files).into_iter().rfind(|other| *other <= name);
-            let bytes = &mut files.get_mut(&name.unwrap()).unwrap()[batch.position as usize..];
-            bytes[..batch.len as usize].fill(0xa5);
-            files.retain(|name, _| seed.is_multiple_of(2) || !name.ends_with(".txnindex"));
-            let mut log = reopened(storage_with(&files));
-            log.set_cleaner_checkpoint(old.cleaner_checkpoint());
-            log.scrub_now().unwrap();
-            log
-        }));
-        for _attempt in 0..6 {
-            let mut log = logs.remove(0);
-            repair(&mut log, &Others(logs.iter().map(Some).collect()), None);
-            logs.push(log);
-        }
-        logs.retain(|log| log.damage().is_empty());
-        for log in &logs {
-            let mut found = table_of(log);
-            found.retain(|key, _| table.contains_key(key));
-            assert_eq!(found, table, "seed {seed}");
-        }
-        logs.len()
-    };
-    let repaired: usize = (0..seeds).map(repairs).sum();
-    assert!(
-        repaired as u64 > seeds / 2,
-        "only {repaired} logs were repaired"
+fn damaged_replicas_repair_each_other_if_checksums_prove_the_copies() {
+    let ([mut first, mut second], table) = damaged_pair(false);
+    let others = Others(vec![Some(&second), None]);
+    assert_eq!(repair(&mut first, &others, None), None);
+    assert_eq!(repair(&mut second, &Others(vec![Some(&first)]), None), None);
+    assert_eq!(
+        [table_of(&first), table_of(&second)],
+        [table.clone(), table]
     );
 }
 
 #[test]
-fn a_crash_while_earlier_segments_are_pruned_changes_no_key() {
-    let random = &mut StdRng::seed_from_u64(1);
-    let mut logs = [(); 2].map(|()| reopened(storage_with(&Files::new())));
-    let mut table = Table::new();
-    for day in 1..4 {
-        write(&mut logs, &mut table, random);
-        compact(&mut logs[1], day);
-    }
-    let [mut behind, source] = logs;
-    behind.close_clean().unwrap();
-    let (files, disk) = (files_of(&*behind.storage), CrashStorage::default());
-    let names = segments(&files);
-    put(&disk, &Harm::Remove.apply(&files, &names[2]));
-    let (from, others) = (disk.steps(), Others(vec![Some(&source)]));
-    repair(&mut reopened(Arc::new(disk.clone())), &others, None);
-    assert!(files_of(&disk)[&names[0]].len() < files[&names[0]].len());
-    for step in (from..=disk.steps()).step_by(3) {
-        let crashed = disk.after_crash(step, CrashOutcome::Seed(step as u64));
-        let mut log = reopened(Arc::new(crashed));
-        assert_eq!(repair(&mut log, &others, None), None, "step {step}");
-        assert_eq!(table_of(&log), table, "step {step}");
-    }
+fn without_checksums_damaged_replicas_wait_until_a_skip_chooses_one() {
+    let ([mut first, mut second], _) = damaged_pair(true);
+    repair(&mut first, &Others(vec![Some(&second)]), None);
+    repair(&mut second, &Others(vec![Some(&first)]), None);
+    let others = Others(vec![Some(&second)]);
+    let shortfall = repair(&mut first, &others, None).unwrap();
+    assert_eq!(shortfall.damaged_elsewhere, [NodeId(0)].into());
+    assert!(shortfall.intact.is_empty() && shortfall.unreachable.is_empty());
+    let offsets = Offset::ZERO..first.log_end_offset();
+    assert!(!has_all_batches(&others, NodeId(0), offsets.clone()));
+    let undecided = Some(dohle_explain::damage::Outcome::Abort);
+    let skip = Skip { offsets, undecided };
+    assert_eq!(repair_or_skip(&mut first, &others, Some(&skip)), None);
+    let second = repaired_or_replaced(second, &first);
+    assert_eq!(readable(&second), readable(&first));
 }
 
 #[test]
@@ -285,8 +236,8 @@ fn a_repair_changes_no_key_after_compaction_was_turned_off() {
         // A replica that has only copied the compacted batches remembers that too.
         let origin = if seed % 2 == 0 { &old } else { &copy_of(&old) };
         log.set_cleaner_checkpoint(origin.storable_cleaner_checkpoint());
-        let shortfall = repair(&mut log, &Others(vec![Some(&source)]), None);
-        assert_eq!((shortfall, table_of(&log)), (None, table), "seed {seed}");
+        let log = repaired_or_replaced(log, &source);
+        assert_eq!(table_of(&log), table, "seed {seed}");
     }
 }
 
@@ -334,88 +285,4 @@ fn unexpected_gaps_cost_no_fetches() {
         assert_eq!(log.size_bytes(), source.size_bytes());
         assert!(others.1.get() < BATCHES / 2, "{:?} fetches", others.1);
     }
-}
-
-/// The source's copy of an abort marker is damaged, and the local cleaner has removed that marker.
-fn repair_with_hidden_abort_marker(is_salvaged: bool) {
-    let put = |key: u8, value: &[u8], producer: Option<i64>| {
-        let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
-        if let Some(id) = producer {
-            batch = batch
-                .producer(ProducerId(id), ProducerEpoch(0), 0)
-                .transactional(true);
-        }
-        batch.append(TimestampMs(1), Some(&[key]), Some(value), &[]);
-        batch.build()
-    };
-    let write = |log: &mut PartitionLog, batches: &[Vec<u8>]| {
-        for batch in batches {
-            log.append_as_leader(
-                batch,
-                LeaderEpoch(0),
-                AppendOrigin::Coordinator,
-                TimestampMs(1),
-            )
-            .unwrap();
-        }
-        log.roll().unwrap();
-        flush(log);
-        log.on_high_watermark_updated(log.log_end_offset());
-    };
-    let mut logs = [(); 2].map(|()| reopened(storage_with(&Files::new())));
-    for (at, log) in logs.iter_mut().enumerate() {
-        write(
-            log,
-            &[
-                put(1, b"committed", None),
-                put(1, b"aborted", Some(7)),
-                put(2, b"x", None),
-                put(3, b"x", None),
-                txn_marker(7, false, 1),
-                put(4, b"x", None),
-                put(5, b"x", Some(7)),
-                txn_marker(7, true, 1),
-                put(6, b"x", None),
-            ],
-        );
-        for day in 1..5 {
-            write(log, &[put(10 + day as u8, &[0; 900], None)]);
-            if at == 0 {
-                compact(log, day);
-            }
-        }
-    }
-    let table = table_of(&logs[0]);
-    assert_eq!(table[&vec![1]], b"committed");
-    assert!(!readable(&logs[0]).contains_key(&4));
-    let mut damage = [0, 4].into_iter();
-    let [mut log, mut source] = logs.map(|mut old| {
-        old.close_clean().unwrap();
-        let (mut files, at) = (files_of(&*old.storage), damage.next().unwrap());
-        let name = segments(&files)[0].clone();
-        let starts = batch_starts(&files[&name]);
-        files.get_mut(&name).unwrap()[starts[at]..starts[at + 1]].fill(0xa5);
-        let mut log = reopened(storage_with(&files));
-        log.set_cleaner_checkpoint(old.cleaner_checkpoint());
-        log.scrub_now().unwrap();
-        log
-    });
-    if is_salvaged {
-        repair(&mut source, &Others(vec![]), None);
-        repair(&mut log, &Others(vec![]), None);
-    }
-    for _ in 0..2 {
-        repair(&mut log, &Others(vec![Some(&source)]), None);
-        repair(&mut source, &Others(vec![Some(&log)]), None);
-    }
-    for log in [&log, &source] {
-        assert_eq!(log.damage(), []);
-        assert_eq!(table_of(log), table);
-    }
-}
-
-#[test]
-fn a_transaction_stays_aborted_if_one_replica_has_removed_its_marker_and_the_other_has_lost_it() {
-    repair_with_hidden_abort_marker(false);
-    repair_with_hidden_abort_marker(true);
 }

@@ -1,4 +1,4 @@
-//! The batch headers that compaction and repair must keep, because a replay builds the producer state from them.
+//! The batch headers that compaction must keep, because a replay builds the producer state from them.
 
 use super::*;
 use crate::test_log::{all_batches, log};
@@ -46,49 +46,6 @@ fn with_first_batch_damaged(log: &mut PartitionLog) -> Files {
 fn reopened(files: &Files, is_clean: bool) -> PartitionLog {
     let found = open_log(compacted(), is_clean, 0);
     open(storage_with(files), Path::new(DIR), found, &|_| {}).unwrap()
-}
-
-#[test]
-fn a_repair_keeps_an_emptied_last_batch_of_a_producer_that_only_the_source_knows() {
-    let [mut behind, mut source] = [(); 2].map(|()| {
-        let mut log = new_log();
-        put_key(&mut log, Some(4));
-        put_key(&mut log, None);
-        commit_segment(&mut log);
-        log
-    });
-    compact(&mut source, 2);
-    let mut files = with_first_batch_damaged(&mut behind);
-    files.retain(|name, _| !name.contains(".snapshot"));
-    // Recovery verifies only the headers.
-    files = Harm::Flip(16, 0).apply(&files, &segments(&files)[0]);
-    let mut log = reopened(&files, false);
-    assert!(log.are_producers_unknown());
-    assert_eq!(repair(&mut log, &Others(vec![Some(&source)]), None), None);
-    assert!(log.producers().remembers(ProducerId(9)));
-}
-
-#[test]
-fn a_repair_keeps_the_batch_of_a_transaction_that_only_the_source_has_aborted() {
-    let [mut behind, mut source] = [(); 2].map(|()| {
-        let mut log = new_log();
-        append(&mut log, &txn_batch(7, 0, 1));
-        put_key(&mut log, None);
-        commit_segment(&mut log);
-        log
-    });
-    let (marker, origin) = (txn_marker(7, false, 1), AppendOrigin::Coordinator);
-    let abort = |log: &mut PartitionLog| {
-        log.append_as_leader(&marker, LeaderEpoch(0), origin, TimestampMs(1))
-            .unwrap();
-        commit_segment(log);
-    };
-    abort(&mut source);
-    compact(&mut source, 3);
-    let mut log = reopened(&with_first_batch_damaged(&mut behind), true);
-    assert_eq!(repair(&mut log, &Others(vec![Some(&source)]), None), None);
-    abort(&mut log);
-    assert!(copy_of(&log).producers().remembers(ProducerId(7)));
 }
 
 #[test]

@@ -160,26 +160,6 @@ fn a_replica_with_the_same_damage_takes_the_markers_over() {
 }
 
 #[test]
-fn a_repair_holds_only_the_aborted_transactions_of_its_segment() {
-    let mut config = small_segments();
-    config.cleanup_policy.compact = true;
-    let mut log = opened(&storage_with(&fixture(Stop::Clean)), config, Stop::Clean);
-    let plan = log.begin_repair(Offset::ZERO, Offset(END), None).unwrap();
-    let held = plan.unwrap().all_aborted.unwrap();
-    assert!((3..7).contains(&held.len()), "{held:?}");
-
-    let first = &log.segments[0];
-    let partial = log
-        .stored_beside(first, &(log.end_of(0)..Offset(END)))
-        .unwrap();
-    assert_eq!(partial.aborted, Some(Vec::new()));
-    assert_eq!(
-        partial.with_all_aborted().unwrap().aborted,
-        log.stored(first).unwrap().aborted
-    );
-}
-
-#[test]
 fn replicas_with_damaged_transaction_indexes_repair_each_other() {
     for is_compacted in [false, true] {
         let (files, mut config) = (fixture(Stop::Clean), small_segments());

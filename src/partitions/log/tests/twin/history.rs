@@ -19,8 +19,8 @@ const FIRST_TRANSACTIONAL: i64 = 1000;
 pub struct Written {
     pub header: BatchHeader,
     pub bytes: Vec<u8>,
-    /// All records of a batch have the same key.
-    pub key: u8,
+    /// The key of each record, and whether it has a value. Empty for a marker.
+    pub records: Vec<(u8, bool)>,
     /// For a marker, whether it commits.
     pub commits: Option<bool>,
     pub appended_at: TimestampMs,
@@ -64,6 +64,8 @@ pub struct History {
     pub has_clock_fallen: bool,
     /// Older producers rarely write again.
     pub generation: i64,
+    /// Batches have several keys, and tombstones.
+    pub has_tombstones: bool,
 }
 
 impl History {
@@ -164,6 +166,7 @@ impl History {
             epoch: self.epoch + 1,
             has_clock_fallen: self.has_clock_fallen,
             generation: self.generation,
+            has_tombstones: self.has_tombstones,
             ..Self::default()
         }
     }
@@ -183,14 +186,22 @@ impl History {
                 .producer(id, epoch, sequence)
                 .transactional(is_transactional);
         }
-        let key = random.random_range(0..6);
+        let (mut key, mut records) = (random.random_range(0..6), Vec::new());
         // Idleness must not depend on the timestamps of records.
         let timestamp = [TimestampMs(1), now()][random.random_range(0..2)];
         for _ in 0..random.random_range(1..4) {
             let value = vec![key; random.random_range(0..100)];
-            builder.append(timestamp, Some(&[key]), Some(&value), &[]);
+            let mut value = Some(&value[..]);
+            if self.has_tombstones {
+                // Some keys are rare, so that no later record hides a wrong value.
+                key = [random.random_range(0..4), random.random_range(4..24)]
+                    [random.random_range(0..2)];
+                value = value.filter(|_| random.random_bool(0.65));
+            }
+            builder.append(timestamp, Some(&[key]), value, &[]);
+            records.push((key, value.is_some()));
         }
-        self.attempt(builder.build(), key, None);
+        self.attempt(builder.build(), records, None);
     }
 
     /// Adds a marker to `attempted`. Returns false if no transaction is open.
@@ -206,7 +217,11 @@ impl History {
             committed,
             coordinator_epoch: 0,
         };
-        self.attempt(marker.to_batch(id, epoch, now()), 0, Some(committed));
+        self.attempt(
+            marker.to_batch(id, epoch, now()),
+            Vec::new(),
+            Some(committed),
+        );
         true
     }
 
@@ -222,7 +237,7 @@ impl History {
         }
     }
 
-    fn attempt(&mut self, mut bytes: Vec<u8>, key: u8, commits: Option<bool>) {
+    fn attempt(&mut self, mut bytes: Vec<u8>, records: Vec<(u8, bool)>, commits: Option<bool>) {
         let last = self.attempted.last();
         let base = last.map_or(self.end, |last| last.header.next_offset());
         let prefix = stored_prefix(&bytes, base, LeaderEpoch(self.epoch));
@@ -230,7 +245,7 @@ impl History {
         self.attempted.push(Written {
             header: BatchHeader::parse(&bytes).unwrap(),
             bytes,
-            key,
+            records,
             commits,
             appended_at: now(),
         });

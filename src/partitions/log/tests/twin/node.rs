@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::directory::replica_store::Opening;
+use crate::integrity::tests::Others;
 use crate::integrity::verify::now;
-use crate::integrity::{ReplicaAnswer, ReplicaSource};
-use crate::test_log::{config, read_bytes};
+use crate::test_log::config;
 use crate::{
     AppendError, CheckpointDraft, CheckpointKind, CutLog, Journal, LogConfig, PartitionLog,
     RecoveryProgress, ReplicaStore,
@@ -16,7 +16,8 @@ use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::fault::FaultStorage;
 use dohle_base::disk::log_dir::LogDir;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
-use dohle_base::types::{NodeId, Offset, TopicId, TopicPartition};
+use dohle_base::shortfall::Shortfall;
+use dohle_base::types::{Offset, TopicId, TopicPartition};
 
 const DIRS: [&str; 2] = ["/a", "/b"];
 const TOPIC_ID: TopicId = TopicId(uuid::Uuid::from_u128(7));
@@ -184,19 +185,23 @@ impl Node {
             .inspect_err(|_| drop(self.disk.sync_dir(Path::new(DIRS[self.at]))))
     }
 
-    /// Repairs all damage from `source`.
-    pub fn repair(&mut self, source: &PartitionLog, high_watermark: Offset) -> io::Result<()> {
-        let log = &mut self.log;
+    /// Repairs in place as much as the sources allow.
+    pub fn repair(
+        &mut self,
+        sources: &Others<'_>,
+        high_watermark: Offset,
+    ) -> io::Result<Shortfall> {
+        let (log, mut shortfall) = (&mut self.log, Shortfall::default());
         for segment in log.damage() {
             log.prepare_repair(segment.base_offset)?;
             log.flush_now()?;
             if let Some(plan) = log.begin_repair(segment.base_offset, high_watermark, None)? {
-                let repaired = plan.run(&Source(source), &mut |new| log.swap_now(new));
+                let repaired = plan.run(sources, &mut |new| log.swap_now(new));
                 log.end_repair();
-                repaired?;
+                shortfall.add(repaired?.shortfall.unwrap_or_default());
             }
         }
-        log.restore_producers(false)
+        log.restore_producers(false).map(|()| shortfall)
     }
 }
 
@@ -215,29 +220,4 @@ pub fn copy_from(leader: &PartitionLog, copy: &mut PartitionLog, fetches: usize)
         copy.append_copied(&bytes, now()).map_err(disk_error)?;
     }
     Ok(())
-}
-
-struct Source<'a>(&'a PartitionLog);
-
-impl ReplicaSource for Source<'_> {
-    fn replicas(&self) -> Vec<NodeId> {
-        vec![NodeId(1)]
-    }
-
-    fn read(&self, _: NodeId, offset: Offset) -> ReplicaAnswer {
-        let (log_start, end) = (self.0.log_start_offset(), self.0.log_end_offset());
-        if offset < log_start {
-            return ReplicaAnswer::Deleted { log_start };
-        }
-        if offset >= end {
-            return ReplicaAnswer::Absent;
-        }
-        let aborted = self.0.collect_aborted(offset, end).unwrap().into_iter();
-        ReplicaAnswer::Records {
-            records: read_bytes(self.0, offset.0, 600, end.0, true).into(),
-            aborted: aborted
-                .map(|txn| (txn.producer_id, txn.first_offset))
-                .collect(),
-        }
-    }
 }

@@ -9,7 +9,7 @@ use super::history::{History, Written};
 use crate::test_log::read_bytes;
 use crate::{Checked, PartitionLog};
 use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, ProducerId};
-use dohle_protocol::record_batch::{BatchHeader, Batches, verify_crc};
+use dohle_protocol::record_batch::{BatchHeader, Batches, Records, verify_crc};
 
 pub fn check(log: &PartitionLog, history: &History) {
     assert_eq!(
@@ -52,27 +52,34 @@ fn retained(history: &History) -> impl Iterator<Item = &Written> {
 }
 
 /// Calls `visit` with the offset and the batches of each fetch of a consumer.
-fn fetch_all(log: &PartitionLog, end: Offset, mut visit: impl FnMut(Offset, &[BatchHeader])) {
+pub fn fetch_all(
+    log: &PartitionLog,
+    end: Offset,
+    mut visit: impl FnMut(Offset, &[(BatchHeader, &[u8])]),
+) {
     let mut offset = log.log_start_offset();
     loop {
         let bytes = read_bytes(log, offset.0, 500, end.0, true);
         let batches = Batches::new(&bytes).map_while(Result::ok);
-        let headers: Vec<_> = batches
+        let batches: Vec<_> = batches
             .inspect(|(_, bytes)| assert!(verify_crc(bytes)))
-            .map(|(header, _)| header)
             .collect();
-        let Some(last) = headers.last() else {
+        let Some((last, _)) = batches.last() else {
             return;
         };
-        visit(offset, &headers);
+        visit(offset, &batches);
         offset = last.next_offset();
     }
 }
 
 fn check_batches(log: &PartitionLog, history: &History) {
     let mut found = BTreeMap::new();
-    fetch_all(log, history.end, |_, headers| {
-        found.extend(headers.iter().map(|header| (header.base_offset, *header)));
+    fetch_all(log, history.end, |_, batches| {
+        found.extend(
+            batches
+                .iter()
+                .map(|(header, _)| (header.base_offset, *header)),
+        );
     });
     for Written { header, .. } in retained(history) {
         let stored = found.remove(&header.base_offset);
@@ -99,7 +106,7 @@ fn check_batches(log: &PartitionLog, history: &History) {
     }
 }
 
-fn check_last_stable_offset(log: &PartitionLog, history: &History) -> Offset {
+pub fn check_last_stable_offset(log: &PartitionLog, history: &History) -> Offset {
     let high_watermark = history.high_watermark;
     let (mut lowest, mut highest) = (high_watermark, high_watermark);
     for Written {
@@ -130,11 +137,11 @@ fn check_last_stable_offset(log: &PartitionLog, history: &History) -> Offset {
 /// Reads as a `read_committed` consumer does.
 fn check_committed(log: &PartitionLog, history: &History, stable: Offset) {
     let mut seen = BTreeSet::new();
-    fetch_all(log, stable, |offset, headers| {
-        let end = headers.last().unwrap().next_offset();
+    fetch_all(log, stable, |offset, batches| {
+        let end = batches.last().unwrap().0.next_offset();
         let (mut listed, mut aborting) =
             (log.collect_aborted(offset, end).unwrap(), HashSet::new());
-        for header in headers {
+        for (header, bytes) in batches {
             let begun = listed.extract_if(.., |txn| txn.first_offset <= header.last_offset());
             aborting.extend(begun.map(|txn| txn.producer_id));
             if header.is_control() {
@@ -144,7 +151,8 @@ fn check_committed(log: &PartitionLog, history: &History, stable: Offset) {
                     aborting.remove(&header.producer_id);
                 }
             } else if header.records_count > 0 && !aborting.contains(&header.producer_id) {
-                seen.insert(header.base_offset);
+                let records = Records::new(bytes, 1 << 20).unwrap();
+                seen.extend(records.iter().map(|record| record.unwrap().offset));
             }
         }
     });
@@ -154,22 +162,39 @@ fn check_committed(log: &PartitionLog, history: &History, stable: Offset) {
             && batch.header.next_offset() <= stable
             && (!batch.header.is_transactional() || marker().unwrap().commits == Some(true))
     };
-    let committed: Vec<_> = retained(history).filter(is_committed).collect();
-    for batch in &committed {
-        let offset = batch.header.base_offset;
-        let is_superseded = retained(history).any(|later| {
-            later.key == batch.key
-                && later.commits.is_none()
-                && (offset.plus(1)..history.compacted_below).contains(&later.header.base_offset)
-                && (history.marker_after(&later.header))
-                    .is_none_or(|marker| marker.commits == Some(true))
-        });
+    let may_commit = |batch: &&Written| {
+        (history.marker_after(&batch.header)).is_none_or(|marker| marker.commits == Some(true))
+    };
+    let later: Vec<_> = retained(history)
+        .filter(may_commit)
+        .flat_map(records)
+        .collect();
+    let mut values = BTreeMap::new();
+    for (offset, key, has_value) in retained(history).filter(is_committed).flat_map(records) {
+        if seen.remove(&offset) {
+            values.insert(key, has_value.then_some(offset));
+            continue;
+        }
+        let cleaned = offset.plus(1)..history.compacted_below;
+        let is_superseded =
+            (later.iter()).any(|(at, other, _)| *other == key && cleaned.contains(at));
         assert!(
-            seen.remove(&offset) || is_superseded,
-            "the committed batch at offset {offset} is hidden"
+            is_superseded || !has_value && offset < history.compacted_below,
+            "the committed record at offset {offset} is hidden"
+        );
+        let value = values.get(&key).copied().flatten();
+        assert!(
+            is_superseded || value.is_none(),
+            "key {key} was deleted at offset {offset}, but has the value at {value:?}"
         );
     }
-    assert!(seen.is_empty(), "aborted batches are visible: {seen:?}");
+    assert!(seen.is_empty(), "aborted records are visible: {seen:?}");
+}
+
+/// The offset and key of each record, and whether it has a value.
+fn records(batch: &Written) -> impl Iterator<Item = (Offset, u8, bool)> {
+    let offsets = (batch.header.base_offset.0..).map(Offset);
+    (offsets.zip(&batch.records)).map(|(offset, (key, has_value))| (offset, *key, *has_value))
 }
 
 fn check_retries(log: &PartitionLog, history: &History, producer: ProducerId) {

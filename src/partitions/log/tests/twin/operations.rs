@@ -10,6 +10,7 @@ use super::history::History;
 use super::kinds::Kind;
 use super::node::{Node, copy_from, disk_error, small_segments};
 use super::observations;
+use crate::integrity::tests::Others;
 use crate::integrity::verify::{TEST_CLOCK, now};
 use crate::{Appender, CheckpointKind, LeaderBatches, LogConfig};
 use dohle_base::disk::crash::CrashStorage;
@@ -57,7 +58,10 @@ impl Run {
             random: StdRng::seed_from_u64(seed),
             node: Node::empty(&config),
             config,
-            history: History::default(),
+            history: History {
+                has_tombstones: is_compacted && !super::is_pinned(seed),
+                ..History::default()
+            },
             replica: None,
             defers_repair: false,
             trace: Vec::new(),
@@ -337,7 +341,8 @@ impl Run {
                 compact(log, history.high_watermark)?;
             }
             Kind::Repair => {
-                node.repair(&self.replica.as_ref().unwrap().log, history.high_watermark)?
+                let source = Others(vec![Some(&self.replica.as_ref().unwrap().log)]);
+                node.repair(&source, history.high_watermark)?;
             }
             Kind::Move => node.move_log(|log| log.delete_records_before(offset).unwrap())?,
             Kind::Restore => {
@@ -453,14 +458,12 @@ impl Run {
         let log = &self.node.log;
         if !self.defers_repair && (!log.damage().is_empty() || log.are_producers_unknown()) {
             let source = source.expect("the log is damaged");
-            self.node
-                .repair(&source.log, self.history.high_watermark)
-                .unwrap();
+            self.repair_or_replace(&Others(vec![Some(&source.log)]));
         }
         self.node.checkpoint(&[CheckpointKind::LogStartOffset]);
     }
 
-    fn restart(&mut self, disk: CrashStorage) {
+    pub(super) fn restart(&mut self, disk: CrashStorage) {
         self.node = self.recovered(disk);
         self.history.end_at(self.node.log.log_end_offset());
         self.history.epoch += 1;

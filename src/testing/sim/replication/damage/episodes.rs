@@ -6,10 +6,10 @@
 use std::path::{Path, PathBuf};
 
 use super::harm::{is_named, overwrite, remove};
-use super::{DamageWorld, InjectedBug};
+use super::{DamageWorld, InjectedBug, Replicas};
 use crate::disk::CrashOutcome;
 use crate::replication::node::bytes_of;
-use crate::runner::{Simulation, soak_and_replay};
+use crate::runner::{Simulation, check_seeds, soak_and_replay};
 use dohle_base::config::TopicConfig;
 use dohle_base::disk::crash::CrashStorage;
 use dohle_base::types::{AppendOrigin, Offset, ProducerEpoch, ProducerId, TimestampMs};
@@ -150,6 +150,25 @@ impl DamageWorld {
         appended
             .map(drop)
             .map_err(|error| format!("the append fails: {}", error.code()))
+    }
+
+    fn attempt_repair(&self, at: usize) {
+        let (cluster, mistake) = (&self.world.cluster, self.mistake);
+        let logs = cluster.nodes[at]
+            .broker
+            .as_ref()
+            .unwrap()
+            .partitions()
+            .logs();
+        let replicas = Replicas {
+            cluster,
+            at,
+            mistake,
+        };
+        self.partition(at)
+            .unwrap()
+            .repair(logs, &replicas, None)
+            .unwrap();
     }
 
     fn stop_replica(&mut self, at: usize) -> Folder {
@@ -314,6 +333,44 @@ fn no_good_copy(seed: u64, bug: InjectedBug) -> Result<(), String> {
     cluster.stop(backed_up, CrashOutcome::Everything);
     overwrite(&cluster.nodes[backed_up].disk, &path, &backup);
     world.run_until_stable()
+}
+
+/// Two replicas of a compacted log have damage that no checksum describes. They wait while the third is down, and then copy its whole log.
+fn compacted_without_checksums(seed: u64) -> Result<(), String> {
+    let mut world = DamageWorld::prepared(seed, InjectedBug::None, 0)?;
+    let first = world.chance.below(REPLICAS as u64) as usize;
+    let [one, other, intact] = [0, 1, 2].map(|rank| (first + rank) % REPLICAS);
+    for at in [one, other, intact] {
+        let partition = world.partition(at).unwrap();
+        partition.with_log(|log| log.set_cleaner_checkpoint(Some(Offset::ZERO)));
+    }
+    let folders = [one, other, intact].map(|at| world.stop_replica(at));
+    for (at, index) in [(0, 1), (1, 2)] {
+        let folder = &folders[at];
+        folder.damage_batch(base_offset(&folder.files("log")[index].0));
+        folder.remove_named("manifest");
+    }
+    for at in [one, other] {
+        world.world.cluster.start(at);
+    }
+    for _ in 0..3 {
+        for at in [one, other] {
+            world.scrub(at);
+            world.attempt_repair(at);
+        }
+    }
+    if !world.scrub(one) || !world.scrub(other) {
+        return Err("two compacted logs were mixed".to_owned());
+    }
+    world.run_until_stable()?;
+    (0..REPLICAS).try_for_each(|at| world.read_committed(at))
+}
+
+#[test]
+fn damaged_compacted_logs_are_replaced_with_the_intact_one() {
+    check_seeds(1..=6, |seed| {
+        assert_eq!(compacted_without_checksums(seed), Ok(()));
+    });
 }
 
 type Episode = fn(u64, InjectedBug) -> Result<(), String>;

@@ -16,10 +16,7 @@ impl ReplicaSource for Node {
         let records = self
             .partition()
             .with_log(|log| read_bytes(log, offset.0, 1 << 20, 3, true));
-        ReplicaAnswer::Records {
-            records: records.into(),
-            aborted: Vec::new(),
-        }
+        ReplicaAnswer::Records(records.into())
     }
 }
 
