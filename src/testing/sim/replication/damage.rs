@@ -316,7 +316,7 @@ impl DamageWorld {
                 u64::from(partition.discard_from_damage().is_ok()),
             );
             broker.partitions().settle_cuts(&[partition]);
-            cluster.nodes[at].fetch = Fetch::Idle;
+            (cluster.nodes[at].fetch, cluster.nodes[at].shown) = (Fetch::Idle, 0);
         } else if actions.attempt {
             let is_interrupted = !cluster.is_calm && self.chance.permille(150);
             if is_interrupted {

@@ -99,6 +99,15 @@ impl DamageWorld {
         Ok(world)
     }
 
+    /// The logs count as compacted, although the history keeps every record.
+    fn compacted(seed: u64) -> Result<Self, String> {
+        let world = Self::prepared(seed, InjectedBug::None, TRANSACTIONS)?;
+        for partition in (0..REPLICAS).filter_map(|at| world.partition(at)) {
+            partition.with_log(|log| log.set_cleaner_checkpoint(Some(Offset::ZERO)));
+        }
+        Ok(world)
+    }
+
     /// Returns the leader's index, after ensuring that the node knows that it is the leader.
     fn current_leader(&mut self) -> usize {
         let cluster = &mut self.world.cluster;
@@ -337,13 +346,9 @@ fn no_good_copy(seed: u64, bug: InjectedBug) -> Result<(), String> {
 
 /// Two replicas of a compacted log have damage that no checksum describes. They wait while the third is down, and then copy its whole log.
 fn compacted_without_checksums(seed: u64) -> Result<(), String> {
-    let mut world = DamageWorld::prepared(seed, InjectedBug::None, 0)?;
+    let mut world = DamageWorld::compacted(seed)?;
     let first = world.chance.below(REPLICAS as u64) as usize;
     let [one, other, intact] = [0, 1, 2].map(|rank| (first + rank) % REPLICAS);
-    for at in [one, other, intact] {
-        let partition = world.partition(at).unwrap();
-        partition.with_log(|log| log.set_cleaner_checkpoint(Some(Offset::ZERO)));
-    }
     let folders = [one, other, intact].map(|at| world.stop_replica(at));
     for (at, index) in [(0, 1), (1, 2)] {
         let folder = &folders[at];
@@ -370,6 +375,18 @@ fn compacted_without_checksums(seed: u64) -> Result<(), String> {
 fn damaged_compacted_logs_are_replaced_with_the_intact_one() {
     check_seeds(1..=6, |seed| {
         assert_eq!(compacted_without_checksums(seed), Ok(()));
+    });
+}
+
+#[test]
+fn the_replacement_of_a_compacted_log_survives_other_faults() {
+    check_seeds(1..=12, |seed| {
+        let mut world = DamageWorld::compacted(seed).unwrap();
+        let healed = world.damage_and_heal(|folder, _| {
+            folder.damage_batch(base_offset(&folder.files("log")[1].0));
+            folder.remove_named("manifest");
+        });
+        assert_eq!(healed, Ok(()));
     });
 }
 
