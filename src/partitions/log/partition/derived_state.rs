@@ -55,7 +55,7 @@ impl Sources<'_> {
         Ok((state, offset))
     }
 
-    /// The producer's first intact batch within `offsets`, and whether the search has passed damage.
+    /// The producer's first intact batch within `offsets`, and whether the search has passed damage. An emptied marker has no effect, and does not count.
     fn first_batch_of(
         &self,
         producer: ProducerId,
@@ -71,7 +71,9 @@ impl Sources<'_> {
                     continue;
                 };
                 let own = batches.iter().map(|batch| batch.header).find(|header| {
-                    header.producer_id == producer && offsets.contains(&header.last_offset())
+                    header.producer_id == producer
+                        && offsets.contains(&header.last_offset())
+                        && (!header.is_control() || header.records_count > 0)
                 });
                 if own.is_some() {
                     return Ok((own, has_damage));

@@ -56,7 +56,7 @@ impl Run {
     pub fn write_and_compact(&mut self) {
         use Kind::*;
         let kinds = [
-            Append, Append, Replicate, Replicate, Commit, Abort, Roll, NewEpoch,
+            Append, Append, Replicate, Replicate, Commit, Abort, Roll, Roll, NewEpoch,
         ];
         for _ in 0..self.random.random_range(1..4) {
             for _ in 0..self.random.random_range(2..8) {
@@ -97,47 +97,39 @@ impl Run {
         Offset(self.random.random_range(0..self.history.end.0))
     }
 
-    /// Deletes the newer snapshots, so that the next replay begins at one that is older than the last cleaning. Returns the offset of that one.
-    fn lose_snapshots(&mut self) -> Offset {
-        let (kept, log) = (self.random_offset(), &self.node.log);
-        let mut snapshots = ProducerSnapshots::find(&self.node.disk, log.directory()).unwrap();
-        snapshots.remove_beyond(kept).unwrap();
-        let newest = snapshots.load(kept).unwrap();
-        newest.map_or(Offset::ZERO, |(_, offset)| offset)
-    }
-
-    /// The snapshots that a replay from `stale` has written list only transactions that have a batch.
-    fn check_snapshots_after(&self, stale: Offset) {
-        let log = &self.node.log;
+    /// The offset of each snapshot that lists an open transaction without a batch, and that transaction's first offset.
+    fn stale_snapshots(&self) -> Vec<(Offset, Offset)> {
+        let (log, mut headers, mut stale) = (&self.node.log, Vec::new(), Vec::new());
         let snapshots = ProducerSnapshots::find(&self.node.disk, log.directory()).unwrap();
-        let mut headers = Vec::new();
         fetch_all(log, log.log_end_offset(), |_, batches| {
             headers.extend(batches.iter().map(|(header, _)| *header));
         });
-        for base_offset in log.segments.iter().map(LogSegment::base_offset) {
-            let loaded = snapshots.load(base_offset).unwrap();
-            let Some((state, at)) = loaded.filter(|(_, at)| *at > stale) else {
-                continue;
-            };
+        let bases = log.segments.iter().map(LogSegment::base_offset);
+        for (state, at) in bases.filter_map(|base| snapshots.load(base).unwrap()) {
             for (first, producer) in state.open_transactions() {
                 let mut own = headers
                     .iter()
                     .filter(|header| header.producer_id == producer);
-                assert!(
-                    own.any(|header| (first..at).contains(&header.base_offset)),
-                    "the snapshot at {at} lists the ended transaction at {first}"
-                );
+                if !own.any(|header| (first..at).contains(&header.base_offset)) {
+                    stale.push((at, first));
+                }
             }
         }
+        stale
     }
 
-    /// Damages the log, perhaps together with its snapshots. Returns the offset of the stale snapshot from which the log has then started.
+    /// Damages the log, and perhaps deletes the snapshots after a stale one. Returns the offset of that snapshot, from which the log has then started.
     fn damage_and_restart(&mut self) -> Option<Offset> {
         self.node.checkpoint(&CheckpointKind::ALL);
-        let stale = self.random.random_bool(0.7).then(|| self.lose_snapshots());
-        let (offset, is_whole) = (self.random_offset(), self.random.random());
-        let before = stale.filter(|_| self.random.random());
-        let offset = before.map_or(offset, |stale| offset.min(stale.plus(-1)).max(Offset::ZERO));
+        let (mut offset, is_whole) = (self.random_offset(), self.random.random());
+        let chosen = self.stale_snapshots().choose(&mut self.random).copied();
+        let stale = chosen.map(|(at, first)| {
+            let dir = self.node.log.directory();
+            let mut snapshots = ProducerSnapshots::find(&self.node.disk, dir).unwrap();
+            snapshots.remove_beyond(at).unwrap();
+            offset = [first, offset.max(at)][self.random.random_range(0..2)];
+            at
+        });
         self.trace.push(format!(
             "  damage at {offset}, whole: {is_whole}, snapshot: {stale:?}"
         ));
@@ -197,9 +189,9 @@ impl Run {
             let sources = Others(vec![Some(&near.log), is_up.then_some(&late.log)]);
             let is_replaced = self.repair_or_replace(&sources);
             if self.node.log.damage().is_empty() {
-                stale
-                    .into_iter()
-                    .for_each(|stale| self.check_snapshots_after(stale));
+                let mut written = self.stale_snapshots();
+                written.retain(|(at, _)| stale.is_some_and(|stale| *at > stale));
+                assert_eq!(written, [], "new snapshots list ended transactions");
                 return Outcome {
                     is_replaced,
                     has_waited: now() > started,
