@@ -47,7 +47,9 @@ pub(super) fn compare(inputs: &Inputs<'_>) -> Vec<Difference> {
     let names = inputs.nodes.values().flat_map(|own| own.values.keys());
     let mut names = BTreeSet::from_iter(names.map(String::as_str));
     names.retain(|name| UNVETTED.contains(name) || vetted::is_compared(name) && !has_rule(name));
-    let all = names.into_iter().filter_map(|name| difference(inputs, name));
+    let all = names
+        .into_iter()
+        .filter_map(|name| difference(inputs, name));
     all.chain(mixed_releases(&inputs.nodes)).collect()
 }
 
