@@ -1,6 +1,6 @@
-//! Runs the procedures of `docs/recovery.md`, and compares the records, offsets and timestamps with those that were acknowledged.
+//! Runs the procedures of `docs/recovery.md` and `docs/restore-topic.md`, and compares the records, offsets and timestamps with those that were acknowledged.
 //!
-//! The tests take their commands from the page. They add only the node's address, the placeholders' values, and `--yes` where an operator would type it.
+//! The tests take their commands from the pages. They add only the node's address, the placeholders' values, and `--yes` where an operator would type it.
 
 mod clients;
 mod clusters;
@@ -47,27 +47,27 @@ const PROCEDURES: &[Named] = &[
     ("damaged_records_are_skipped", topics::skipped_records),
 ];
 
-/// Each heading of the page, the number of commands that its section mentions, and the tests that run its procedure.
+/// Each heading of the pages, the number of commands that its section mentions, and the tests that run its procedure.
 #[rustfmt::skip]
 const SECTIONS: &[(&str, usize, &[&str])] = &[
     ("Recovery", 1, &["recovery::missing_and_damaged_objects"]),
     ("A disk", 0, &["recovery::a_disk_and_a_majority"]),
     ("The last in-sync replica", 4, &["manual::docs/backup", "tiered::explain_reports_the_backup"]),
-    ("Records that are damaged on every replica", 1, &["recovery::damaged_records_are_restored", "recovery::a_damaged_file_is_replaced", "recovery::damaged_records_are_skipped", "damage::skip_keeps_transaction_outcomes"]),
+    ("Records that are damaged on every replica", 2, &["recovery::damaged_records_are_restored", "recovery::a_damaged_file_is_replaced", "recovery::damaged_records_are_skipped", "damage::skip_keeps_transaction_outcomes"]),
     ("An object in the bucket", 2, &["recovery::missing_and_damaged_objects"]),
-    ("A topic", 8, &["recovery::a_deleted_topic", "recovery::deleted_records", "recovery::a_short_retention", "recovery::a_topic_of_another_cluster", "topic_restore::a_wrong_cleanup_policy", "topic_restore::a_disabled_tier"]),
+    ("Restore a topic", 8, &["recovery::a_deleted_topic", "recovery::deleted_records", "recovery::a_short_retention", "recovery::a_topic_of_another_cluster", "topic_restore::a_wrong_cleanup_policy", "topic_restore::a_disabled_tier"]),
     ("Choose which deleted records come back", 0, &["topic_restore::earlier_deletions_stay_deleted"]),
     ("Keep the records of a recreated topic", 0, &["topic_restore::a_recreated_topic_is_merged"]),
     ("How a topic is restored", 0, &["topic_restore::an_incomplete_backup_changes_nothing", "topic_restore::a_cancelled_restore_changes_nothing", "recovery::consumers_of_a_loading_topic"]),
     ("Permissions for a topic restore", 0, &["topic_restore::permissions_and_audit_events", "recovery::a_restore_hides_names"]),
-    ("Clients of a restored topic", 1, &["topic_restore::a_mirror_continues_or_is_explained", "recovery::a_deleted_topic", "recovery::deleted_records", "recovery::a_paused_consumer_rewinds", "recovery::consumers_of_a_loading_topic"]),
+    ("Clients of a restored topic", 0, &["topic_restore::a_mirror_continues_or_is_explained", "recovery::a_deleted_topic", "recovery::deleted_records", "recovery::a_paused_consumer_rewinds", "recovery::consumers_of_a_loading_topic"]),
     ("A topic, through a temporary node", 6, &["recovery::a_temporary_node", "recovery::a_node_backup_as_source", "recovery::a_versioned_bucket"]),
     ("A topic's metadata", 2, &["recovery::strays_of_one_node", "recovery::strays_of_a_cluster"]),
     ("A setting that locks you out", 2, &["recovery::a_config_that_locks_out", "recovery::acls_that_lock_out"]),
     ("The metadata", 4, &["recovery::lost_metadata", "metadata_recovery::a_flipped_bit_loses_nothing", "metadata_recovery::deleted_metadata_stops_the_node"]),
     ("A majority of the voters", 2, &["recovery::a_disk_and_a_majority"]),
     ("All nodes, with a node's backup", 2, &["recovery::a_backup_of_a_node", "manual::docs/backup"]),
-    ("All nodes, with the bucket", 3, &["recovery::a_copy_of_the_bucket", "recovery::two_takeovers_of_the_bucket", "tiered::a_restore_skips_missing_objects"]),
+    ("All nodes, with the bucket", 2, &["recovery::a_copy_of_the_bucket", "recovery::two_takeovers_of_the_bucket", "tiered::a_restore_skips_missing_objects"]),
     ("After a restore", 6, &["recovery::a_backup_of_a_node", "recovery::a_disk_and_a_majority", "recovery::two_takeovers_of_the_bucket"]),
     ("Take the bucket over", 6, &["recovery::a_backup_of_a_node", "tiered::a_takeover_can_be_undone"]),
     ("Take the tables over", 2, &["recovery::a_backup_of_a_node"]),
@@ -85,7 +85,7 @@ pub fn listed() -> Vec<Test> {
     all.map(Test::ours_only).collect()
 }
 
-/// Checks `SECTIONS` against the page and against all other `tests`.
+/// Checks `SECTIONS` against the pages and against all other `tests`.
 pub fn coverage(tests: &[Test]) -> Test {
     let names: Vec<String> = tests.iter().map(|test| test.name.clone()).collect();
     let run = move |_: &str| check_coverage(&names);
@@ -98,9 +98,7 @@ fn check_coverage(tests: &[String]) -> Result<()> {
         let (heading, commands) = (&section.heading, section.commands());
         let entry = SECTIONS.iter().find(|(name, ..)| name == heading);
         let (_, count, names) = entry.with_context(|| {
-            format!(
-                "no test covers {heading:?} in docs/recovery.md: write one, and add it to SECTIONS"
-            )
+            format!("no test covers the section {heading:?}: write one, and add it to SECTIONS")
         })?;
         ensure!(
             commands.len() == *count,
@@ -113,7 +111,7 @@ fn check_coverage(tests: &[String]) -> Result<()> {
     }
     ensure!(
         sections.len() == SECTIONS.len(),
-        "SECTIONS has a heading that docs/recovery.md lacks"
+        "SECTIONS has a heading that the pages lack"
     );
     // The election needs Kafka's tools, so it runs only as part of the manual.
     let election = Section::named("The last in-sync replica")?.find("kafka-leader-election")?;

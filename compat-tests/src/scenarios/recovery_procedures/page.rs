@@ -1,4 +1,4 @@
-//! Finds the commands in `docs/recovery.md` by heading, table row and step.
+//! Finds the commands in `docs/recovery.md` and `docs/restore-topic.md` by heading, table row and step.
 
 use std::fs;
 use std::path::Path;
@@ -19,8 +19,8 @@ pub struct Section {
 
 impl Section {
     pub fn all() -> Result<Vec<Self>> {
-        let page = format!("\n{}", read("recovery.md")?);
-        let sections = page.split("\n#").filter_map(|part| {
+        let pages = format!("\n{}\n{}", read("recovery.md")?, read("restore-topic.md")?);
+        let sections = pages.split("\n#").filter_map(|part| {
             let (heading, text) = part.trim_start_matches(['#', ' ']).split_once('\n')?;
             Some(Self {
                 heading: heading.to_owned(),
@@ -32,7 +32,7 @@ impl Section {
 
     pub fn named(heading: &str) -> Result<Self> {
         let found = Self::all()?.into_iter().find(|one| one.heading == heading);
-        found.with_context(|| format!("docs/recovery.md has no section {heading:?}"))
+        found.with_context(|| format!("the recovery pages have no section {heading:?}"))
     }
 
     /// The code spans and the lines of the code blocks, in order.

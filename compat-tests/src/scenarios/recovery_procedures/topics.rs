@@ -69,7 +69,7 @@ pub fn leave(nodes: &[Broker], group: &str, request: &Value) -> Result<()> {
 
 /// The code block of "A topic", and the rows in which the topic is deleted.
 pub fn deleted_topic() -> Result<()> {
-    let (section, store) = (Section::named("A topic")?, Store::folder()?);
+    let (section, store) = (Section::named("Restore a topic")?, Store::folder()?);
     let nodes = filled_cluster(&store)?;
     let (first, commands) = (&nodes[0], section.commands());
     let [list, preview, restore] = commands.first_chunk().context("no code block")?;
@@ -107,7 +107,7 @@ pub fn deleted_topic() -> Result<()> {
 
 /// The row of "A topic" in which the topic is emptied, and a group that has members.
 pub fn deleted_records() -> Result<()> {
-    let (section, store) = (Section::named("A topic")?, Store::folder()?);
+    let (section, store) = (Section::named("Restore a topic")?, Store::folder()?);
     let nodes = filled_cluster(&store)?;
     let first = &nodes[0];
     run(first, "dohle topics truncate orders --yes")?;
@@ -127,7 +127,7 @@ pub fn deleted_records() -> Result<()> {
 
 /// The row of "A topic" in which retention deletes the records.
 pub fn short_retention() -> Result<()> {
-    let (section, store) = (Section::named("A topic")?, Store::folder()?);
+    let (section, store) = (Section::named("Restore a topic")?, Store::folder()?);
     let mut nodes = [node(&store)?];
     nodes[0].set(GRACE_PERIOD);
     start(&mut nodes)?;
@@ -144,7 +144,7 @@ pub fn short_retention() -> Result<()> {
 
 /// The last row of "A topic".
 pub fn other_cluster() -> Result<()> {
-    let (section, store) = (Section::named("A topic")?, Store::folder()?);
+    let (section, store) = (Section::named("Restore a topic")?, Store::folder()?);
     let (mut other, mut own) = ([node(&store)?], [node(&store)?]);
     start(&mut other)?;
     fill(&other)?;
@@ -298,7 +298,7 @@ pub fn restored_records() -> Result<()> {
     let topic = at_leader(&nodes, ORDERS)?;
     let is_corrupt = || Ok(topic.fetch(4)?["error_code"] == "CORRUPT_MESSAGE");
     wait::soon("the damage is permanent", is_corrupt)?;
-    let section = Section::named("A topic")?;
+    let section = Section::named("Restore a topic")?;
     let restore = section
         .commands()
         .get(2)

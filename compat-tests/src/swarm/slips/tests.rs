@@ -24,7 +24,6 @@ const OMITTED: &[(&str, &[(&str, &str)])] = &[
         "its list is not a procedure",
         &[
             ("README.md", "The dohle manual"),
-            ("recovery.md", "How a topic is restored"),
             ("replicas.md", "Automatic rebalancing"),
         ],
     ),

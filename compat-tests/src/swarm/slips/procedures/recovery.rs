@@ -248,7 +248,7 @@ pub const PROCEDURES: &[Procedure] = &[
     // The topic is emptied by accident, and only an earlier copy of the bucket has its records.
     Procedure {
         name: "restore-through-temporary-node",
-        manual: ("recovery.md", &["A topic, through a temporary node"]),
+        manual: ("restore-topic.md", &["A topic, through a temporary node"]),
         options: TIERED,
         setup: &[
             TIER_PLAIN,
@@ -285,7 +285,7 @@ pub const PROCEDURES: &[Procedure] = &[
     },
     Procedure {
         name: "restore-deleted-topic",
-        manual: ("recovery.md", &["A topic"]),
+        manual: ("restore-topic.md", &["Restore a topic"]),
         options: GRACE_PERIOD,
         setup: &[STOP_CLIENTS, DELETE_PLAIN],
         steps: &[on(1, Run("dohle topics restore plain"))],
@@ -293,7 +293,7 @@ pub const PROCEDURES: &[Procedure] = &[
     },
     Procedure {
         name: "restore-emptied-topic",
-        manual: ("recovery.md", &["A topic"]),
+        manual: ("restore-topic.md", &["Restore a topic"]),
         options: GRACE_PERIOD,
         setup: &[
             STOP_CLIENTS,
@@ -305,8 +305,8 @@ pub const PROCEDURES: &[Procedure] = &[
     Procedure {
         name: "restore-recreated-topic",
         manual: (
-            "recovery.md",
-            &["A topic", "Keep the records of a recreated topic"],
+            "restore-topic.md",
+            &["Restore a topic", "Keep the records of a recreated topic"],
         ),
         options: GRACE_PERIOD,
         setup: &[
