@@ -74,7 +74,7 @@ impl Journaled {
 fn ensure_no_start(broker: &mut Broker, reason: &str) -> Result<()> {
     fs::write(broker.log(), "")?;
     broker.spawn()?;
-    wait::soon("the broker exits", || broker.has_ended())?;
+    wait::soon("the broker exits", || Ok(broker.exited()?.is_some()))?;
     let log = fs::read_to_string(broker.log())?;
     ensure!(log.contains(reason), "{log}");
     Ok(())
@@ -119,10 +119,11 @@ fn wrong_volume(_shared: &str) -> Result<()> {
     own.launch_and_verify()?;
     // After a clean shutdown, the segments have every record.
     own.broker.end(Signal::TERM)?;
-    fs::remove_dir_all(&volume)?;
+    ensure!(!own.link().is_symlink() && entries(&volume)? == 0);
+    fs::remove_dir(&volume)?;
     own.launch_and_verify()?;
     let log = fs::read_to_string(own.broker.log())?;
-    ensure!(log.contains("the previous journal is missing"), "{log}");
+    ensure!(log.contains("has no volume of its own"), "{log}");
     Ok(())
 }
 

@@ -42,6 +42,8 @@ impl ConfigSchema for TwoKeys {
                 | "max.compaction.lag.ms"
                 | "errors.deadletterqueue.group.enable"
                 | "schema.registry.writable"
+                | "leader.replication.throttled.replicas"
+                | "follower.replication.throttled.replicas"
                 | "file.delete.delay.ms" => true,
                 "retention.ms" => value.parse::<i64>().is_ok(),
                 _ => false,

@@ -240,6 +240,7 @@ fn load_partitions(
     let threads = usize::try_from(config.num_recovery_threads_per_data_dir).unwrap_or(1);
     let required = || only_replicas(&configs, NodeId(config.node_id));
     let found = logs.load_requiring(&required, &config_of, threads, &http.readiness.recovery)?;
+    crate::temporary_dirs::warn_of_shared_journal_volume(config);
     let journal_bytes = u64::try_from(config.log_durable_journal_bytes).unwrap_or(0);
     if journal_bytes > 0 && !config.is_set("log.durable.journal.bytes") {
         for store in logs.stores() {

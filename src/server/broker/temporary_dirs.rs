@@ -1,27 +1,51 @@
-//! Detects log directories under `/tmp` and `/var/tmp`, where Kafka's sample configurations put them.
+//! Detects log directories and journals under `/tmp` and `/var/tmp`, where Kafka's sample configurations put them.
 //!
 //! The systemd unit sets `PrivateTmp`, so the service gets its own copies of both directories, and systemd deletes them at every stop.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use dohle_base::config::BrokerConfig;
 
 /// On macOS, the first two are links to the others.
 const TEMPORARY: [&str; 4] = ["/tmp", "/var/tmp", "/private/tmp", "/private/var/tmp"];
+const JOURNAL: &str = "log.durable.journal.dir";
 const ADVICE: &str = "use a permanent directory, such as /var/lib/dohle";
 
 /// Relative paths are skipped, because they depend on the working directory of the node.
-fn temporary_dirs(config: &BrokerConfig) -> impl Iterator<Item = PathBuf> {
-    let absolute = config.log_dirs.iter().filter(|dir| dir.is_absolute());
-    absolute
-        .map(|dir| dir.canonicalize().unwrap_or_else(|_| dir.clone()))
-        .filter(|dir| TEMPORARY.iter().any(|parent| dir.starts_with(parent)))
+fn temporary_dirs(config: &BrokerConfig) -> impl Iterator<Item = (&'static str, PathBuf)> {
+    let logs = config.log_dirs.iter().map(|dir| ("log.dirs", &**dir));
+    let all = logs.chain([(JOURNAL, Path::new(&config.log_durable_journal_dir))]);
+    all.filter(|(_, dir)| dir.is_absolute())
+        .map(|(option, dir)| {
+            (
+                option,
+                dir.canonicalize().unwrap_or_else(|_| dir.to_owned()),
+            )
+        })
+        .filter(|(_, dir)| TEMPORARY.iter().any(|parent| dir.starts_with(parent)))
+}
+
+/// The mount point of a volume that is not mounted is on the root file system.
+pub(crate) fn warn_of_shared_journal_volume(config: &BrokerConfig) {
+    let device = |dir: &Path| dir.metadata().ok().map(|found| found.dev());
+    let journal = &config.log_durable_journal_dir;
+    let mut others = config
+        .log_dirs
+        .iter()
+        .map(|dir| &**dir)
+        .chain([Path::new("/")]);
+    if let Some(own) = device(journal.as_ref())
+        && let Some(other) = others.find(|dir| device(dir) == Some(own))
+    {
+        dohle_base::warn!(journal, other = %other.display(), "{JOURNAL} has no volume of its own; check that its volume is mounted");
+    }
 }
 
 pub(crate) fn warnings(config: &BrokerConfig) -> impl Iterator<Item = String> {
-    temporary_dirs(config).map(|dir| {
+    temporary_dirs(config).map(|(option, dir)| {
         format!(
-            "log.dirs: {} is a temporary directory, which a reboot or systemd's PrivateTmp can delete: {ADVICE}",
+            "{option}: {} is a temporary directory, which a reboot or systemd's PrivateTmp can delete: {ADVICE}",
             dir.display()
         )
     })
@@ -30,9 +54,9 @@ pub(crate) fn warnings(config: &BrokerConfig) -> impl Iterator<Item = String> {
 /// Fails if this process belongs to `dohle.service` and a log directory would be deleted when the service stops.
 pub fn check(config: &BrokerConfig) -> Result<(), String> {
     let mounts = dohle_platform::mount_table();
-    match temporary_dirs(config).find(|dir| is_private(dir, &mounts)) {
-        Some(dir) => Err(format!(
-            "log.dirs: systemd deletes {} whenever dohle.service stops (PrivateTmp): {ADVICE}",
+    match temporary_dirs(config).find(|(_, dir)| is_private(dir, &mounts)) {
+        Some((option, dir)) => Err(format!(
+            "{option}: systemd deletes {} whenever dohle.service stops (PrivateTmp): {ADVICE}",
             dir.display()
         )),
         None => Ok(()),

@@ -87,7 +87,7 @@
     {{- fail (printf "a StatefulSet's volume size cannot change; enlarge the claims, run `kubectl delete statefulset %s --cascade=orphan`, and upgrade again" $name) -}}
   {{- end -}}
   {{- if ne (get $installed "dohle/journal-size") (($.Values.storage.journal).size | default "") -}}
-    {{- fail (printf "a StatefulSet's volumes cannot change; run `kubectl delete statefulset %s --cascade=orphan`, and upgrade again" $name) -}}
+    {{- fail "a rolling update cannot change storage.journal.size; uninstall and reinstall the release, which keeps the data" -}}
   {{- end -}}
   {{- range untilStep $brokers (int .spec.replicas) 1 -}}
     {{- if not (has (toString .) (toStrings $.Values.drained)) -}}

@@ -4,6 +4,7 @@
 //! watchdog touches no disk, takes no partition's lock and needs no worker thread: all of these may be stuck.
 
 use std::io::{self, IoSlice};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -46,7 +47,8 @@ fn in_ms(ms: u64) -> Instant {
 /// The probe thread of one directory. A broker without peers probes only after its flusher has been slow.
 pub fn run_probes(replicas: &Replicas, place: &Place, stop: &MaintenanceStop) {
     let (timeout_ms, monitor) = (timeout_ms(replicas), place.flusher.monitor());
-    let mut file = None;
+    let (mut file, mut journal_file) = (None, None);
+    let journal = place.flusher.journal().filter(|own| own.has_own_volume());
     let interval_ms = match timeout_ms {
         0 => SPACE_ONLY_TICK_MS,
         _ => StallDetector::probe_interval_ms(timeout_ms),
@@ -62,10 +64,15 @@ pub fn run_probes(replicas: &Replicas, place: &Place, stop: &MaintenanceStop) {
         if has_room
             && let Err(error) = monitor
                 .probes
-                .during(|| probe(replicas, &place.dir, &mut file))
+                .during(|| probe(replicas, place.dir.path(), &mut file))
             && is_disk_full(&error)
         {
             monitor.on_no_space();
+        }
+        if let Some(journal) = journal {
+            // Only the duration counts. The flusher handles the errors of this volume.
+            let probe = || probe(replicas, journal.volume(), &mut journal_file);
+            let _ = monitor.probes.during(probe);
         }
         let took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         monitor.on_probe(took_ms);
@@ -80,14 +87,11 @@ fn has_peers(replicas: &Replicas) -> bool {
         .any(|broker| broker.id != replicas.cluster.id)
 }
 
-fn probe(replicas: &Replicas, dir: &LogDir, file: &mut Option<Arc<dyn File>>) -> io::Result<()> {
+fn probe(replicas: &Replicas, dir: &Path, file: &mut Option<Arc<dyn File>>) -> io::Result<()> {
     let file = match file {
         Some(file) => file,
         None => {
-            let (storage, path) = (
-                replicas.partitions.logs().storage(),
-                dir.path().join(PROBE_FILE),
-            );
+            let (storage, path) = (replicas.partitions.logs().storage(), dir.join(PROBE_FILE));
             let opened = storage.open(&path, OpenMode::Create)?;
             storage.remove_file(&path)?;
             file.insert(opened)

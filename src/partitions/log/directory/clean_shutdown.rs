@@ -27,7 +27,11 @@ impl LogManager {
         let epoch = epoch.and_then(|epoch| i64::try_from(epoch.0).ok());
         let text = format!("{BEFORE}{}{AFTER}", epoch.unwrap_or(-1));
         let path = dir.path().join(CLEAN_SHUTDOWN);
-        write_atomically(&**self.storage(), &path, text.as_bytes())
+        write_atomically(&**self.storage(), &path, text.as_bytes())?;
+        if let Err(error) = store.place_journal(None) {
+            dohle_base::warn!(%error, "cannot remove the links to the journal's volume");
+        }
+        Ok(())
     }
 
     /// The broker epoch in which all log directories were shut down cleanly. Must be called before they are loaded.

@@ -172,7 +172,8 @@ impl Journal {
         self.folder.is_some()
     }
 
-    fn volume(&self) -> &Path {
+    /// A directory on the journal's volume.
+    pub fn volume(&self) -> &Path {
         self.folder.as_ref().unwrap_or(&self.dir)
     }
 

@@ -113,7 +113,12 @@ pub(crate) fn read_unreplayed(storage: &dyn Storage, dir: &Path) -> io::Result<J
 
 /// Whether the journal of a stopped broker's log directory may have records that the segment files lack.
 pub fn has_unreplayed_journal(storage: &dyn Storage, dir: &Path) -> bool {
-    !read_unreplayed(storage, dir).is_ok_and(|journal| journal.logs.is_empty() && !journal.has_gaps)
+    let is_dangling = |file: PathBuf| {
+        !storage.exists(&file) && storage.read_link(&file).is_ok_and(|link| link.is_some())
+    };
+    let is_empty = |journal: JournalContents| journal.logs.is_empty() && !journal.has_gaps;
+    !read_unreplayed(storage, dir).is_ok_and(is_empty)
+        || !storage.exists(&dir.join(CLEAN_SHUTDOWN)) && is_dangling(path(dir, 0))
 }
 
 /// `None` invalidates the log's earlier entries.

@@ -2,7 +2,8 @@
 //!
 //! The log directory then has a symbolic link for each journal file, so every reader finds the journal, including earlier releases. The links lead to a
 //! *journal folder*, which is named after the log directory's id. Each start creates a new folder while the journal is empty, and so moves no record.
-//! A volume that is absent, swapped or from an earlier run therefore has no file for a link, which `missing_files` reports.
+//! A volume that is absent, swapped or from an earlier run therefore has no file for a link, which `missing_files` reports. A clean shutdown removes the
+//! links and the folder, so a copy of the log directory, or an earlier release, then depends on no other volume.
 //!
 //! The folder names its log directory in turn. A copy of that directory has the same links, so it takes a copy of the journal before it changes anything.
 //!
@@ -16,8 +17,8 @@ use std::path::{Path, PathBuf};
 use super::checkpoint::{SmallFile, read_small_file};
 use super::journal::path;
 use super::log_manager::OpenError;
-use dohle_base::disk::LogDir;
 use dohle_base::disk::storage::{Lock, OpenMode, Storage, copy_file, write_atomically};
+use dohle_base::disk::{LogDir, is_disk_full};
 
 const PREFIX: &str = "dohle-";
 const SUFFIX: &str = ".journal";
@@ -77,8 +78,12 @@ impl JournalFolder {
         Ok(folders)
     }
 
-    /// Creates a durable folder with two empty files.
-    pub fn create(storage: &dyn Storage, volume: &Path, dir: &LogDir) -> Result<Self, OpenError> {
+    /// Creates a durable folder with two empty files. Returns `None` if the volume is full.
+    pub fn create(
+        storage: &dyn Storage,
+        volume: &Path,
+        dir: &LogDir,
+    ) -> Result<Option<Self>, OpenError> {
         let (id, run) = (dir.id().unwrap_or_default(), rand::random::<u32>());
         let folder = volume.join(format!("{PREFIX}{id}-{run:08x}{SUFFIX}"));
         let create = || {
@@ -94,18 +99,25 @@ impl JournalFolder {
             let mut changed = folder.ancestors().take(changed);
             changed.try_for_each(|dir| storage.sync_dir(dir))
         };
-        create().map_err(VolumeError::at(volume))?;
-        Self::lock(storage, folder)
+        match create() {
+            Ok(()) => Self::lock(storage, folder).map(Some),
+            Err(error) if is_disk_full(&error) => {
+                let _ = storage.remove_dir_all(&folder);
+                dohle_base::warn!(dir = %volume.display(), %error, "log.durable.journal.dir is full; keeping the journal in the log directory until the next start");
+                Ok(None)
+            }
+            Err(error) => Err(VolumeError::at(volume)(error)),
+        }
     }
 
-    /// Call this once no link leads here. The files are empty, so a failure wastes no space.
+    /// Call this once no link leads here. A failure only wastes space.
     pub fn remove(self, storage: &dyn Storage) {
         let _ = storage.remove_dir_all(&self.path);
     }
 }
 
 /// The journal folder into which a link leads, even if that is missing.
-pub(super) fn folder_of(storage: &dyn Storage, link: &Path) -> io::Result<Option<PathBuf>> {
+fn folder_of(storage: &dyn Storage, link: &Path) -> io::Result<Option<PathBuf>> {
     let is_folder = |folder: &&Path| {
         let name = folder.file_name().and_then(|name| name.to_str());
         folder.is_absolute() && name.is_some_and(|n| n.starts_with(PREFIX) && n.ends_with(SUFFIX))
@@ -130,7 +142,7 @@ fn has_other_owner(
     Ok(owner != dir && linked().map_or(true, |linked| linked.as_deref() == Some(folder)))
 }
 
-/// Durably points a log directory at the files in `folder`, or else at files of its own. The journal must be empty.
+/// Durably points a log directory at the files in `folder`, or else at files of its own. No log may need the journal.
 pub(super) fn relink(storage: &dyn Storage, dir: &Path, folder: Option<&Path>) -> io::Result<()> {
     for index in 0..2 {
         let link = path(dir, index);

@@ -53,7 +53,7 @@ use self::losses::LossCheckpoint;
 pub use self::start::FoundLog;
 pub(crate) use self::start::{Opening, unless_full};
 use super::checkpoint::PARTITION_METADATA;
-use super::journal::{self, Journal, JournalError};
+use super::journal::{Journal, JournalError};
 use super::journal_volume::{self, JournalFolder};
 use super::log_manager::OpenError;
 use crate::partition::log_config::LogConfig;
@@ -160,17 +160,11 @@ impl ReplicaStore {
         Ok(())
     }
 
-    /// Moves the journal to `volume`, or else into the log directory. Call this between `load` and `begin_journal`.
+    /// Moves the journal to `volume`, or else into the log directory. Call this between `load` and `begin_journal`, or after a clean shutdown.
     pub(super) fn place_journal(&self, volume: Option<&Path>) -> Result<(), OpenError> {
         let (storage, dir) = (&*self.storage, self.path());
-        if let Ok(Some(folder)) = journal_volume::folder_of(storage, &journal::path(dir, 0))
-            && volume.is_some()
-            && !storage.exists(&folder)
-        {
-            dohle_base::warn!(dir = %folder.display(), "the previous journal is missing; creating a new one. Check that the volume of log.durable.journal.dir is mounted");
-        }
         let new = volume.map(|volume| JournalFolder::create(storage, volume, &self.dir));
-        let new = new.transpose()?;
+        let new = new.transpose()?.flatten();
         journal_volume::relink(storage, dir, new.as_ref().map(|new| &*new.path))
             .map_err(OpenError::at(dir))?;
         for old in std::mem::replace(&mut *self.journal_folders.lock(), Vec::from_iter(new)) {

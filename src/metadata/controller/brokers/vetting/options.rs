@@ -113,6 +113,7 @@ pub fn values(config: &BrokerConfig) -> BTreeMap<String, String> {
             let url = url.filter(|_| config.remote_log_storage_system_enable);
             Some(url.unwrap_or_default().trim_end_matches('/').to_owned())
         }
+        AUDIT_RETENTION if config.get("audit.log.topic.enable").as_deref() == Some("false") => None,
         ALLOW_EVERYONE | SUPER_USERS if !has_authorizer => None,
         SUPER_USERS => Some(joined(items(&config.super_users, ';'), ';')),
         MECHANISMS => None,

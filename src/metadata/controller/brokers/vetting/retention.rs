@@ -344,7 +344,8 @@ impl Electorate {
         let changed = others
             .filter(|voter| voter.former.iter().any(is_own))
             .count();
-        changed > 1 && changed * 2 > self.votes(option, id).len()
+        // A limit in bytes may differ on purpose, because it protects a smaller disk.
+        option != RETENTION_BYTES && changed > 1 && changed * 2 > self.votes(option, id).len()
     }
 
     fn shortfall(

@@ -311,6 +311,13 @@ fn settled(count: i32, options: Options) -> MetadataImage {
     image
 }
 
+/// Like `settled`, but every broker has a replica, and so is not on probation.
+fn restarted_cluster() -> MetadataImage {
+    let mut image = cluster(&[]);
+    (1..=3).for_each(|id| start(&mut image, id, &[]));
+    image
+}
+
 #[test]
 fn other_brokers_never_make_an_unchanged_broker_suspect() {
     for line in [
@@ -379,7 +386,7 @@ fn a_broker_that_a_rolling_restart_omits_keeps_what_the_others_keep() {
         (&[("message.max.bytes", "5000000")], &[]),
     ];
     for (changed, expected) in table {
-        let mut image = settled(3, &[]);
+        let mut image = restarted_cluster();
         start(&mut image, 1, changed);
         assert_eq!(label(&image, 3), "none", "{changed:?}");
         for id in [2, 1] {
@@ -496,7 +503,7 @@ fn a_new_broker_needs_the_listeners_that_all_others_have_at_their_own_addresses(
 
 #[test]
 fn a_dynamic_config_is_the_operators_choice() {
-    let mut image = settled(3, &[]);
+    let mut image = restarted_cluster();
     let set = |image: &mut MetadataImage, broker: &str, value: &str| {
         let kind = ConfigResourceType::Broker;
         commit(

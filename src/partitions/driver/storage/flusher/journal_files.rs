@@ -41,8 +41,9 @@ impl JournalFiles {
     /// Whether the active file exists, for a group with this many logs. Until it does, logs flush their own files.
     pub fn has_active(&mut self, journal: &Journal, logs: usize) -> bool {
         let (active, filled) = (journal.active(), journal.filled_percent());
-        if logs > 1 || self.lone_flushes >= LONE_FLUSHES {
-            self.prepare(journal, active, logs > 1);
+        let is_needed = logs > 1 || journal.has_own_volume();
+        if is_needed || self.lone_flushes >= LONE_FLUSHES {
+            self.prepare(journal, active, is_needed);
         } else {
             self.lone_flushes += 1;
         }
