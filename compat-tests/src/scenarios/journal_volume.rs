@@ -74,7 +74,8 @@ impl Journaled {
 fn ensure_no_start(broker: &mut Broker, reason: &str) -> Result<()> {
     fs::write(broker.log(), "")?;
     broker.spawn()?;
-    wait::soon("the broker exits", || Ok(broker.exited()?.is_some()))?;
+    wait::soon("the broker exits", || broker.has_ended())?;
+    broker.end_anyhow(Signal::KILL)?;
     let log = fs::read_to_string(broker.log())?;
     ensure!(log.contains(reason), "{log}");
     Ok(())
