@@ -144,7 +144,9 @@ fn dynamic<'a>(inputs: &Inputs<'a>, id: NodeId, name: &str) -> Option<(String, &
 /// Whether the broker is already reported as suspect because of this option.
 pub(super) fn is_suspect_for(inputs: &Inputs<'_>, id: NodeId, name: &str) -> bool {
     let objection = inputs.image.objection(id);
-    objection.is_some_and(|objection| objection.names(name))
+    // This option has no effect on a broker without the authorizer.
+    let cause = (name == "allow.everyone.if.no.acl.found").then_some("authorizer.class.name");
+    objection.is_some_and(|own| own.names(name) || cause.is_some_and(|cause| own.names(cause)))
 }
 
 fn uses(inputs: &Inputs<'_>, users: Users, id: NodeId, options: &NodeOptions) -> bool {
