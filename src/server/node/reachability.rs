@@ -81,7 +81,7 @@ async fn run_probe(node: &Node, probe: Probe) -> (Probe, Result<(), ProbeError>)
         let (image, config) = (node.metadata(), node.config());
         let broker = image.broker(probe.broker);
         let endpoint = broker.and_then(|broker| endpoint_for_brokers(broker, &config));
-        let missing = || "the inter-broker listener, which it lacks".to_owned();
+        let missing = || "(none)".to_owned();
         let address = endpoint.map_or_else(missing, address);
         ProbeError { address, message }
     });

@@ -495,7 +495,7 @@ fn mixed_releases_are_reported() {
     };
     assert_eq!(compare(&current), None);
     let evidence = compare(&older).unwrap().evidence;
-    assert_eq!(evidence[1], "a release before 0.6.0 on node 2");
+    assert_eq!(evidence[1], "an earlier release on node 2");
 }
 
 #[test]

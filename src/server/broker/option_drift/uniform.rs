@@ -57,7 +57,7 @@ pub(super) fn mixed_releases(options: &BTreeMap<NodeId, NodeOptions>) -> Option<
     let mut by_release: BTreeMap<&str, BTreeSet<NodeId>> = BTreeMap::new();
     for (id, own) in options {
         let release = own.values.get(RELEASE).map(String::as_str);
-        let release = release.unwrap_or("a release before 0.6.0");
+        let release = release.unwrap_or("an earlier release");
         by_release.entry(release).or_default().insert(*id);
     }
     let evidence = by_release
