@@ -14,6 +14,8 @@ pub struct Shortfall {
     pub equally_damaged: BTreeSet<NodeId>,
     /// The log is compacted, and these replicas have other batches at the damaged offsets. Their whole log could replace it.
     pub intact: BTreeSet<NodeId>,
+    /// Like `intact`, but these replicas cannot supply their whole log yet, usually because they are out of sync.
+    pub lagging: BTreeSet<NodeId>,
     /// Like `intact`, but these replicas have damage at other offsets.
     pub damaged_elsewhere: BTreeSet<NodeId>,
 }
@@ -25,7 +27,13 @@ impl Shortfall {
         self.mismatched.extend(other.mismatched);
         self.equally_damaged.extend(other.equally_damaged);
         self.intact.extend(other.intact);
+        self.lagging.extend(other.lagging);
         self.damaged_elsewhere.extend(other.damaged_elsewhere);
+    }
+
+    /// The replicas that may help a later attempt.
+    pub fn awaited(&self) -> Vec<NodeId> {
+        self.unreachable.union(&self.lagging).copied().collect()
     }
 
     /// Whether the replica can neither repair this log nor replace it.

@@ -100,7 +100,7 @@ impl fmt::Display for DamagedFile {
 #[serde(rename_all = "snake_case")]
 pub enum RepairState {
     Repairing,
-    /// The repair is waiting for these brokers (or `OBJECT_STORE`), which may have a copy but cannot be reached.
+    /// The repair is waiting for these brokers (or `OBJECT_STORE`), which may have a copy but cannot be reached or are out of sync.
     Waiting(Vec<i32>),
     NoCopy,
     /// The repair is failing with this error.

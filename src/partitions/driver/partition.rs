@@ -26,6 +26,7 @@ mod produce_error;
 mod quorum;
 mod reading;
 mod recovery;
+mod replacing;
 mod serving;
 mod state_lock;
 mod statistics;

@@ -15,7 +15,7 @@ mod last_records;
 mod offset_map;
 mod raw_record;
 mod select;
-mod state;
+pub(crate) mod state;
 pub(crate) mod swap;
 mod throttle;
 mod transactions;

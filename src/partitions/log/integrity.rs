@@ -6,7 +6,7 @@
 //!
 //! `scan` compares a block with its bytes. `verify` decides which blocks a read has to check first. A block that fails is marked as damaged: reads of
 //! it return an error, and `repair` rewrites the segment with batches from other replicas. A compacted log takes only its own batches back,
-//! and is otherwise replaced as a whole. `skip` replaces the batches that no replica has. `unlisted` looks for lost data where no manifest exists yet.
+//! and is otherwise replaced as a whole (`replacement`). `skip` replaces the batches that no replica has. `unlisted` looks for lost data where no manifest exists yet.
 //!
 //! Invariants: the log end never moves back below a block that the manifest lists; the manifest stops listing bytes before the log deletes or
 //! replaces them; damaged bytes stay on disk until they are replaced or an operator skips them.
@@ -22,6 +22,7 @@ mod read_back;
 mod repair;
 mod repair_source;
 mod repair_target;
+mod replacement;
 mod replica_reader;
 pub(crate) mod scan;
 mod skip;
@@ -36,6 +37,6 @@ pub use damage::{DamagedRange, findings};
 pub(crate) use manifest_file::ManifestUpdate;
 pub use repair::Rewritten;
 pub use repair_source::{ReplicaAnswer, ReplicaSource};
-pub use replica_reader::has_all_batches;
+pub use replacement::{ReplaceError, Replacement};
 pub use skip::{Skip, Skipped};
 pub use verify::SegmentVerifier;

@@ -4,8 +4,7 @@
 //! replica outside the ISR does not join. None of this happens if the other replicas have the same damage, because the partition would become
 //! unavailable without any benefit.
 //!
-//! A compacted log without an exact copy of its damaged batches is replaced with the leader's. The damaged replicas therefore step down and leave the
-//! ISR until an intact one leads. If none is intact, they wait for an operator.
+//! The same holds while a compacted log is replaced with a copy of an intact replica's. If no replica is intact, the repair waits for an operator.
 
 use dohle_base::backoff::Backoff;
 use dohle_base::shortfall::Shortfall;
@@ -64,7 +63,7 @@ pub enum RepairStatus {
 pub struct RepairActions {
     pub attempt: bool,
     pub yield_leadership: bool,
-    /// Fetch the log from the leader again: from the damage on, or all of a compacted log.
+    /// Fetch the log from the leader again, from the damage on.
     pub recopy: bool,
     /// Every other replica's log ends before the damage, and none of them is eligible to lead. Truncate the log at the damage, unless the records are
     /// committed.
@@ -85,8 +84,6 @@ pub struct Repair {
     must_stay_out_of_isr: bool,
     /// Another in-sync or eligible replica should serve the partition instead of this one.
     has_better_replica: bool,
-    /// An in-sync or eligible replica has a log that can replace this one.
-    has_replacement: bool,
 }
 
 impl Repair {
@@ -100,7 +97,6 @@ impl Repair {
             error: None,
             must_stay_out_of_isr: false,
             has_better_replica: true,
-            has_replacement: false,
         }
     }
 
@@ -108,19 +104,11 @@ impl Repair {
         match (&self.error, &self.shortfall) {
             (Some(error), _) => RepairStatus::Failing(error.clone()),
             (None, None) => RepairStatus::Repairing,
-            (None, Some(shortfall)) => {
-                let awaited = shortfall.unreachable.union(&shortfall.intact);
-                match awaited.copied().collect::<Vec<_>>() {
-                    awaited if awaited.is_empty() => RepairStatus::NoCopy,
-                    awaited => RepairStatus::Waiting(awaited),
-                }
-            }
+            (None, Some(shortfall)) => match shortfall.awaited() {
+                awaited if awaited.is_empty() => RepairStatus::NoCopy,
+                awaited => RepairStatus::Waiting(awaited),
+            },
         }
-    }
-
-    /// Whether the log is compacted, and must be replaced with that of an intact replica.
-    pub fn needs_replacement(&self) -> bool {
-        (self.shortfall.as_ref()).is_some_and(|shortfall| !shortfall.intact.is_empty())
     }
 
     /// The other damaged replicas that have some of the damaged records. An operator can choose one of their logs instead of this one.
@@ -138,7 +126,6 @@ impl Repair {
             RepairStatus::NoCopy if self.has_mismatch() && self.has_better_replica => {
                 RepairStatus::Repairing
             }
-            RepairStatus::Waiting(_) if self.has_replacement => RepairStatus::Repairing,
             status => status,
         }
     }
@@ -171,8 +158,7 @@ impl Repair {
 
     /// `Ok(None)` means that the log was not ready, or has changed meanwhile.
     pub fn on_attempt_ended(&mut self, outcome: Result<Option<Shortfall>, String>, now: Tick) {
-        let is_decided =
-            |repair: &Self| repair.status() == RepairStatus::NoCopy || repair.needs_replacement();
+        let is_decided = |repair: &Self| repair.status() == RepairStatus::NoCopy;
         let was_decided = is_decided(self);
         self.is_attempting = false;
         self.error = outcome.as_ref().err().cloned();
@@ -204,11 +190,8 @@ impl Repair {
         };
         let (leader, is_in_sync) = (partition.leader, partition.isr.contains(&me));
         let is_overdue = now >= self.grace_ends_at;
-        let mut intact = self.shortfall.iter().flat_map(|found| &found.intact);
-        self.has_replacement = intact.any(|node| partition.is_electable(*node));
-        self.must_stay_out_of_isr = leader != me
-            && (self.has_replacement || self.may_have_intact_copy(leader))
-            && (is_overdue || !is_in_sync);
+        self.must_stay_out_of_isr =
+            leader != me && self.may_have_intact_copy(leader) && (is_overdue || !is_in_sync);
         let is_better = |node: &NodeId| *node != me && self.may_have_intact_copy(*node);
         let eligible = partition.quorum_set().unwrap_or(partition.elr());
         self.has_better_replica =
@@ -371,29 +354,22 @@ mod tests {
     }
 
     #[test]
-    fn a_compacted_log_makes_way_only_for_an_intact_one() {
-        use RepairStatus::{NoCopy, Repairing, Waiting};
-        // Broker 2 is damaged elsewhere. The expected result is whether the replica steps down, whether it leaves the ISR, and its status.
-        for (leader, isr, intact, expected) in [
-            (1, &[1, 2, 3][..], &[3][..], (true, false, Repairing)),
-            (2, &[1, 2, 3], &[3], (false, true, Repairing)),
-            (1, &[1, 2], &[3], (false, false, Waiting(vec![NodeId(3)]))),
-            (1, &[1, 2], &[], (false, false, NoCopy)),
-            (2, &[1, 2], &[], (false, false, NoCopy)),
+    fn a_compacted_log_keeps_its_role_while_no_in_sync_replica_is_intact() {
+        use RepairStatus::{NoCopy, Waiting};
+        for (leader, lagging, status) in [
+            (1, &[3][..], Waiting(vec![NodeId(3)])),
+            (1, &[], NoCopy),
+            (2, &[], NoCopy),
         ] {
             let mut repair = after(Shortfall {
-                intact: nodes(intact),
+                lagging: nodes(lagging),
                 damaged_elsewhere: nodes(&[2]),
                 ..Shortfall::default()
             });
-            let actions = repair.review(ME, &partition(leader, isr), Tick(0));
-            let leaves = repair.must_stay_out_of_isr();
-            assert_eq!(
-                (actions.yield_leadership, leaves, repair.reported_status()),
-                expected,
-                "{leader} {isr:?} {intact:?}"
-            );
+            let actions = repair.review(ME, &partition(leader, &[1, 2]), Tick(GRACE_MS));
+            assert!(!actions.yield_leadership && !repair.must_stay_out_of_isr());
             assert!(!actions.recopy && repair.alternatives() == [2]);
+            assert_eq!(repair.reported_status(), status);
         }
     }
 

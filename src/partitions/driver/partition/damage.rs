@@ -16,9 +16,7 @@ use dohle_controller::PartitionState;
 use dohle_explain::damage::OBJECT_STORE;
 use dohle_host::{monotonic_clock, wall_clock};
 use dohle_log::cleaner::CleanError;
-use dohle_log::integrity::{
-    DamagedRange, ReplicaSource, Rewritten, Skip, Skipped, has_all_batches,
-};
+use dohle_log::integrity::{DamagedRange, ReplaceError, ReplicaSource, Rewritten, Skip, Skipped};
 use dohle_log::{LogManager, PartitionLog, ReadError};
 use dohle_partition_logic::repair::{FollowerAlert, Repair, RepairActions, RepairStatus};
 use dohle_partition_logic::stray_check::is_continued;
@@ -325,11 +323,9 @@ impl Partition {
         let result = damaged.iter().try_for_each(|segment| {
             self.repair_segment(logs, source, segment.base_offset, skip, &mut attempt)
         });
+        let result = result.and_then(|()| self.replace_if_needed(logs, source, &mut attempt));
         let result = result.and_then(|()| self.end_attempt(&attempt));
         self.update_manifest();
-        if let Some(shortfall) = &mut attempt.shortfall {
-            self.verify_leader(source, shortfall);
-        }
         let mut state = self.state.lock();
         self.note_damage(&mut state);
         state.wake_readers();
@@ -350,23 +346,26 @@ impl Partition {
         result.map(|()| attempt.skipped)
     }
 
-    /// Reads the leader's whole log before it may replace this one. It may have damage that nothing has detected yet, and that only this log can repair.
-    fn verify_leader(&self, source: &dyn ReplicaSource, shortfall: &mut Shortfall) {
-        let state = self.state.lock();
-        let (assignment, leader) = (state.assignment, state.assignment.leader);
-        let is_due = assignment.is_out_of_sync() && !assignment.is_unconfirmed();
-        if !is_due || !shortfall.intact.contains(&leader) {
-            return;
+    fn replace_if_needed(
+        self: &Arc<Self>,
+        logs: &LogManager,
+        source: &dyn ReplicaSource,
+        attempt: &mut Attempt,
+    ) -> io::Result<()> {
+        let Some(shortfall) = &mut attempt.shortfall else {
+            return Ok(());
+        };
+        match self.replace_log(logs, source, shortfall) {
+            Ok(()) => {
+                attempt.shortfall = None;
+                let state = self.state.lock();
+                (state.health.repairs.iter()).for_each(|repairs| repairs.on_segment_repaired());
+            }
+            Err(ReplaceError::Source) => {}
+            Err(ReplaceError::InUse) => attempt.is_incomplete = true,
+            Err(ReplaceError::Io(error)) => return Err(error),
         }
-        // The high watermark may come from a stale checkpoint.
-        let offsets = state.log.log_start_offset()..state.log.log_end_offset();
-        drop(state);
-        if has_all_batches(source, leader, offsets) {
-            shortfall.mismatched.insert(leader);
-        } else {
-            shortfall.intact.remove(&leader);
-            shortfall.unreachable.insert(leader);
-        }
+        Ok(())
     }
 
     fn repair_segment(
@@ -494,7 +493,7 @@ impl Partition {
         let is_forced = !attempt.skipped.offsets.is_empty();
         // Only a leader declares damage unrepairable. A follower can wait, because its log may still be truncated or fetched again.
         let is_final =
-            |shortfall: &Shortfall| shortfall.unreachable.is_empty() && !attempt.is_incomplete;
+            |shortfall: &Shortfall| shortfall.awaited().is_empty() && !attempt.is_incomplete;
         let is_hopeless = state.role.leads() && attempt.shortfall.as_ref().is_some_and(is_final);
         let has_other_leader = state.role.followers().is_some_and(|leading| {
             let no_better = |node: &NodeId| {
@@ -525,9 +524,6 @@ impl Partition {
             }
             RepairStatus::NoCopy if !alternatives.is_empty() => {
                 dohle_base::error!(partition = %self, damage, ?alternatives, "no replica of this compacted log is intact; run `dohle log skip` on the broker whose log to keep, which discards that log's damaged records; `dohle explain` lists them");
-            }
-            RepairStatus::Waiting(_) if repair.needs_replacement() => {
-                dohle_base::warn!(partition = %self, damage, "no exact copy of the damaged batches exists; replacing the compacted log once an intact replica leads");
             }
             RepairStatus::Waiting(replicas) => {
                 let (store, replicas): (Vec<i32>, Vec<i32>) = replicas

@@ -451,19 +451,16 @@ impl Partition {
         Ok(())
     }
 
-    /// Truncates the log at its first damage, so that the rest is fetched again. A compacted log is replaced as a whole. Nothing is appended
-    /// before `Partitions::settle_cuts`.
+    /// Truncates the log at its first damage, so that the rest is fetched again. Nothing is appended before `Partitions::settle_cuts`.
     pub fn discard_from_damage(self: &Arc<Self>) -> Result<Position, FollowError> {
         let epoch = self.state.lock().assignment.leader_epoch;
         let discard = |state: &mut WriteGuard<'_>| {
             let first = state
                 .first_damaged_records()
                 .filter(|_| !state.role.leads() && !state.assignment.is_in_sync());
+            // A compacted log is replaced as a whole: see `replacing`.
+            let first = first.filter(|_| !state.log().may_be_compacted());
             let range = first.ok_or(FollowError::Stale)?;
-            if state.log().may_be_compacted() {
-                // Like a new replica, the log gets its start and its earlier producers from the leader.
-                return self.set_log_aside(state, Offset::ZERO, "the compacted log is damaged");
-            }
             dohle_base::warn!(partition = %self, file = %range.file.display(), offset = range.first.0, "damaged range does not match the leader's log; fetching the rest of the log again");
             state.give_up_copy()?;
             Ok(state.detached(|log| log.cut_to(range.first))?)

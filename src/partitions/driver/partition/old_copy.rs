@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::following::{FollowError, FromLeader};
 use super::{Partition, State, WriteGuard};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
-use dohle_log::{CutLog, Loss};
+use dohle_log::Loss;
 use dohle_partition_logic::fetcher::Position;
 use dohle_partition_logic::observer_copy::compacted_range;
 use dohle_partition_logic::old_copy::{Action, CopyCheck, Fetched, SyncStamp};
@@ -49,25 +49,6 @@ impl WriteGuard<'_> {
 }
 
 impl Partition {
-    /// Saves the log as a stray, and restarts it empty at `log_start`. Blocks on the disk.
-    pub(super) fn set_log_aside(
-        &self,
-        state: &mut WriteGuard<'_>,
-        log_start: Offset,
-        reason: &str,
-    ) -> Result<Option<CutLog>, FollowError> {
-        if !state.is_copy_saved {
-            let stray = state.detached(|log| log.link_to_stray())?;
-            state.is_copy_saved = true;
-            state.place.dir.strays_added(1);
-            dohle_base::warn!(partition = %self, stray = %stray.display(), "{reason}; copying the partition again");
-        }
-        state.give_up_copy()?;
-        let cut = state.detached(|log| log.begin_anew_at(log_start))?;
-        (state.copy_check, state.is_copy_saved) = (CopyCheck::COMPLETE, false);
-        Ok(cut)
-    }
-
     /// Call this before the append of a fetch response. Fails with `Stale` if the log must not be continued.
     pub(super) fn check_copy(
         self: &Arc<Self>,
@@ -119,8 +100,16 @@ impl Partition {
             if state.copy_action() != Action::Recopy {
                 return Err(FollowError::Stale);
             }
-            let reason = "the log may be an old copy that has missed tombstones";
-            self.set_log_aside(state, log_start, reason)
+            if !state.is_copy_saved {
+                let stray = state.detached(|log| log.link_to_stray())?;
+                state.is_copy_saved = true;
+                state.place.dir.strays_added(1);
+                dohle_base::warn!(partition = %self, stray = %stray.display(), "the log may be an old copy that has missed tombstones; copying the partition again");
+            }
+            state.give_up_copy()?;
+            let cut = state.detached(|log| log.begin_anew_at(log_start))?;
+            (state.copy_check, state.is_copy_saved) = (CopyCheck::COMPLETE, false);
+            Ok(cut)
         };
         self.rewriting_from(Offset::ZERO, || self.cut(leader_epoch, discard))
     }

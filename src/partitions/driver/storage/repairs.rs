@@ -30,8 +30,8 @@ use crate::partition::Partition;
 use crate::replica_fetcher::ReplicaFetchers;
 use dohle_base::memory::{Purpose, budget};
 use dohle_base::types::Offset;
-use dohle_log::LogTask;
 use dohle_log::integrity::{Skip, Skipped};
+use dohle_log::{CheckpointKind, LogTask};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REVIEW_EVERY: Duration = Duration::from_millis(100);
@@ -90,7 +90,15 @@ pub(crate) fn repair(
     // A response from another replica, the read and write buffers, and the new segment's indexes.
     let indexes = partition.with_log(|log| log.config().index_build_bytes(log.size_bytes()));
     let _memory = budget().charge(Purpose::Storage, 2 * peers::FETCH_BYTES as usize + indexes);
+    let incarnation = || partition.with_log(|log| log.metadata());
+    let before = incarnation();
     let skipped = partition.repair(replicas.partitions.logs(), &peers, skip);
+    if incarnation() != before {
+        // The earlier checkpoints do not apply to a log that has replaced another.
+        for kind in CheckpointKind::ALL {
+            (replicas.partitions).checkpoint_dir(kind, partition.dir().path());
+        }
+    }
     replicas.repairs.signals.on_repair_ended();
     skipped
 }

@@ -27,6 +27,7 @@ pub(crate) mod losses;
 pub(crate) mod missing_files;
 mod moves;
 mod relocated;
+mod replaced;
 mod start;
 pub(crate) mod stopped;
 pub(crate) mod stray_list;
@@ -46,8 +47,8 @@ pub(crate) use self::checkpoints::LogIncarnation;
 pub use self::checkpoints::{CheckpointDraft, CheckpointKind};
 pub use self::cuts::CutLog;
 use self::file_removal::FileRemoval;
-use self::folders::{DELETE_SUFFIX, STRAY_SUFFIX, holds_only_a_log, retired_name};
-pub(crate) use self::folders::{FUTURE_SUFFIX, is_system_entry};
+pub(crate) use self::folders::{DELETE_SUFFIX, FUTURE_SUFFIX, is_system_entry, retired_name};
+use self::folders::{STRAY_SUFFIX, holds_only_a_log};
 
 use self::losses::LossCheckpoint;
 pub use self::start::FoundLog;

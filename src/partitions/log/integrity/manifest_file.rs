@@ -335,9 +335,13 @@ impl PartitionLog {
     /// Makes the log start offset durable without a checkpoint, unless the name of the first segment implies it. Blocks on disk I/O.
     pub fn store_start_in_manifest(&mut self) -> io::Result<()> {
         match self.log_start > self.first_base_offset() {
-            true => self.prepare_manifest(self.flushed, false).write(),
+            true => self.store_manifest(),
             false => Ok(()),
         }
+    }
+
+    pub(crate) fn store_manifest(&mut self) -> io::Result<()> {
+        self.prepare_manifest(self.flushed, false).write()
     }
 
     /// The update for a flush up to `durable`.

@@ -37,6 +37,8 @@ pub struct RepairPlan {
     /// The producer state at the segment's start, if `Target` needs it.
     producers: Option<ProducerStateManager>,
     is_compacted: bool,
+    /// No cleaner is known to have changed the batches from this offset on.
+    uncleaned_from: Offset,
     skip: Option<SkipPlan>,
     epochs: LeaderEpochCache,
     log_start: Offset,
@@ -140,6 +142,10 @@ impl PartitionLog {
             has_damaged_index,
             producers: producers.transpose()?,
             is_compacted: self.may_be_compacted(),
+            uncleaned_from: match self.cleaning.cleaned_below() {
+                Offset::ZERO if self.cleaning.was_compacted => self.log_end,
+                offset => offset,
+            },
             skip: skip.map(|skip| {
                 let producers = self.producers.clone();
                 SkipPlan::new(
@@ -394,13 +400,32 @@ impl Refill<'_> {
         )
     }
 
+    /// Other logs take each batch from any source, so only a compacted log needs the proofs that do not rely on one replica's whole block.
+    fn exact_copy(&mut self, start: Point, block: Block) -> io::Result<Option<Vec<Bytes>>> {
+        let (plan, mut local) = (self.plan, HashMap::new());
+        let is_uncleaned = plan.is_compacted && start.offset >= plan.uncleaned_from;
+        if block.checksum().is_none() && !is_uncleaned {
+            return Ok(None);
+        }
+        if block.checksum().is_some() && plan.is_compacted {
+            let segment = plan.segment.verifier.base_offset;
+            for batch in salvage(&*plan.file, segment, start, block, &plan.epochs)? {
+                local.insert(batch.position, (batch.header, plan.read(&batch)?));
+            }
+        }
+        Ok(self.replicas.exact_copy(start, block, &local))
+    }
+
     /// Finds batches for one damaged block.
     fn refill(&mut self, start: Point, block: Block, sink: Sink<'_>) -> io::Result<()> {
         let (plan, end) = (self.plan, block.end.offset);
         let relabelled = || relabel(&*plan.file, start, block, &plan.epochs);
         if block.checksum().is_some()
-            && let Some(batches) = relabelled()?.or_else(|| self.replicas.exact_copy(start, block))
+            && let Some(batches) = relabelled()?
         {
+            return sink(Piece::Batches(batches)).map(drop);
+        }
+        if let Some(batches) = self.exact_copy(start, block)? {
             return sink(Piece::Batches(batches)).map(drop);
         }
         let (mut next, mut salvaged) = (start.offset, None);

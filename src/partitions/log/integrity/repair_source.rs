@@ -4,7 +4,7 @@
 //! epoch and offset are the same batch, whether or not the other replica is in sync.
 //!
 //! That does not hold in a compacted log. Replicas compact independently, so a mix of two logs could have a record without its tombstone or its
-//! transaction marker. Such a log accepts only the batches that a block's checksum describes.
+//! transaction marker. Such a log accepts only the batches that it provably had: see `Replicas::exact_copy`.
 
 use std::collections::HashMap;
 use std::io;
@@ -25,7 +25,7 @@ use dohle_protocol::record_batch::{
     BatchHeader, Batches, LOG_OVERHEAD, MAGIC, stored_prefix, verify_crc,
 };
 
-/// Larger ranges are not loaded into memory to have their headers corrected.
+/// Larger ranges are not loaded into memory to have their headers corrected, or to be compared.
 const MAX_RELABELLED_BYTES: u32 = 64 << 20;
 const MAGIC_POSITION: usize = 16;
 
@@ -39,6 +39,11 @@ pub trait ReplicaSource {
     /// Whether the replica knows of no damaged records in its log. `None` if it is unreachable.
     fn is_intact(&self, _replica: NodeId) -> Option<bool> {
         Some(true)
+    }
+
+    /// The replica's high watermark, from a read at `log_start`. `None` if it is unreachable.
+    fn high_watermark(&self, _replica: NodeId, _log_start: Offset) -> Option<Offset> {
+        None
     }
 
     /// The source has the batches that this log itself has appended.
@@ -197,38 +202,74 @@ impl Replicas<'_> {
     /// Records whether the replica's whole log could replace this one.
     fn note_other_compaction(&mut self, replica: NodeId) {
         let shortfall = &mut self.shortfall;
-        if shortfall.intact.contains(&replica) || shortfall.damaged_elsewhere.contains(&replica) {
+        let known = [
+            &shortfall.intact,
+            &shortfall.lagging,
+            &shortfall.damaged_elsewhere,
+        ];
+        if known.iter().any(|replicas| replicas.contains(&replica)) {
             return;
         }
+        // A follower that is stuck at the damage catches up only after the salvage, for which an intact replica would be a reason to wait.
+        let last_committed = self.high_watermark.plus(-1).max(Offset::ZERO);
+        let is_lagging = || {
+            !self.source.is_journal()
+                && matches!(
+                    self.source.read(replica, last_committed),
+                    ReplicaAnswer::Absent
+                )
+        };
         match self.source.is_intact(replica) {
+            Some(true) if is_lagging() => shortfall.lagging.insert(replica),
             Some(true) => shortfall.intact.insert(replica),
             Some(false) => shortfall.damaged_elsewhere.insert(replica),
             None => shortfall.unreachable.insert(replica),
         };
     }
 
-    /// The exact original batches of a damaged block, if a replica has them. The checksum proves this whether or not the log has gaps.
-    pub(crate) fn exact_copy(&mut self, start: Point, block: Block) -> Option<Vec<Bytes>> {
-        let len = (block.end.position - start.position) as usize;
-        if len == 0 {
+    /// The exact original batches of a damaged block, if a replica has them. `local` has the intact ones by position, for those that the replica lacks.
+    ///
+    /// The block's checksum is the proof. Without one, uncompacted batches must fill the block's offsets and its bytes, as no cleaner's output would.
+    pub(crate) fn exact_copy(
+        &mut self,
+        start: Point,
+        block: Block,
+        local: &HashMap<u32, (BatchHeader, Bytes)>,
+    ) -> Option<Vec<Bytes>> {
+        let len = block.end.position - start.position;
+        if len == 0 || block.checksum().is_none() && len > MAX_RELABELLED_BYTES {
             return None;
         }
         for replica in self.source.replicas() {
             let mut reader = ReplicaReader::new(self.source, replica, self.epochs);
-            let (mut batches, mut size, mut checksum) = (Vec::new(), 0, 0);
-            let mut next = start.offset;
-            while size < len && !self.shortfall.unreachable.contains(&replica) {
-                match reader.seek(next) {
-                    ReadOutcome::Batch(header, batch) => {
-                        (next, size) = (header.next_offset(), size + batch.len());
-                        checksum = add_to_checksum(checksum, &header);
-                        batches.push(batch);
+            let (mut batches, mut next, mut checksum, mut is_dense) = (Vec::new(), start, 0, true);
+            while next.position < block.end.position
+                && !self.shortfall.unreachable.contains(&replica)
+            {
+                let found = match reader.seek(next.offset) {
+                    ReadOutcome::Batch(header, batch) => Some((header, batch)),
+                    ReadOutcome::Unknown(_) | ReadOutcome::End => {
+                        local.get(&next.position).cloned()
                     }
-                    ReadOutcome::Unreachable => drop(self.shortfall.unreachable.insert(replica)),
-                    ReadOutcome::Unknown(_) | ReadOutcome::End => break,
-                }
+                    ReadOutcome::Unreachable => {
+                        self.shortfall.unreachable.insert(replica);
+                        None
+                    }
+                };
+                let Some((header, batch)) = found else {
+                    break;
+                };
+                is_dense &= is_uncompacted(&header, next.offset);
+                next.offset = header.next_offset();
+                next.position = next.position.saturating_add(batch.len() as u32);
+                checksum = add_to_checksum(checksum, &header);
+                batches.push(batch);
             }
-            if size == len && Some(checksum) == block.checksum() {
+            let is_proven = match block.checksum() {
+                Some(known) => known == checksum,
+                None => is_dense && next.offset == block.end.offset,
+            };
+            if next.position == block.end.position && is_proven {
                 return Some(batches);
             }
         }
@@ -292,6 +333,13 @@ impl Replicas<'_> {
         }
         (next > wanted).then_some((batches, next))
     }
+}
+
+/// Whether the batch starts at `offset`, and is as its producer wrote it.
+pub(super) fn is_uncompacted(header: &BatchHeader, offset: Offset) -> bool {
+    header.base_offset == offset
+        && header.records_count > header.last_offset_delta
+        && header.delete_horizon().is_none()
 }
 
 /// The batches of a damaged block that still match their CRC and are consistent with their neighbors.

@@ -1,7 +1,6 @@
 //! Reads another replica's log in order, and verifies each batch. The offsets of successive calls must not decrease.
 
 use std::collections::VecDeque;
-use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -19,28 +18,6 @@ pub(super) enum ReadOutcome {
     /// The replica's log ends, cannot be read further, or diverges from the local log.
     End,
     Unreachable,
-}
-
-/// Reads the log of `replica`, and returns whether it is intact from its start to the end of `offsets`.
-pub fn has_all_batches(
-    source: &dyn ReplicaSource,
-    replica: NodeId,
-    offsets: Range<Offset>,
-) -> bool {
-    let mut next = match source.read(replica, offsets.start) {
-        ReplicaAnswer::Deleted { log_start } => log_start,
-        _ => offsets.start,
-    };
-    // The local epochs cannot be compared: a copy of a compacted log lacks those whose batches were removed.
-    let epochs = LeaderEpochCache::default();
-    let mut reader = ReplicaReader::new(source, replica, &epochs);
-    while next < offsets.end {
-        let ReadOutcome::Batch(header, _) = reader.seek(next) else {
-            return false;
-        };
-        next = header.next_offset();
-    }
-    true
 }
 
 pub(super) struct ReplicaReader<'a> {

@@ -3,6 +3,8 @@
 //! `replica_store::moves` creates it and promotes it to the current log.
 
 use std::io;
+use std::path::Path;
+use std::sync::Arc;
 
 use super::append::AppendError;
 use super::appender::Appender;
@@ -10,6 +12,8 @@ use super::partition_log::PartitionLog;
 use crate::directory::replica_store::FUTURE_SUFFIX;
 use crate::producers::producer_recovery::Replayed;
 use crate::segment::log_segment::LogSegment;
+use crate::startup::recovery;
+use dohle_base::disk::storage::Storage;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicPartition};
 use dohle_protocol::record_batch::BatchHeader;
 
@@ -32,6 +36,19 @@ impl PartitionLog {
     pub fn is_future(&self) -> bool {
         let name = self.directory().file_name();
         name.is_some_and(|name| name.to_string_lossy().ends_with(FUTURE_SUFFIX))
+    }
+
+    /// An empty log of the same partition, which `start_like` then creates at `dir`.
+    pub(crate) fn unmade_copy(&self, storage: Arc<dyn Storage>, dir: &Path) -> Self {
+        let (name, config) = (self.topic_partition().clone(), self.config().clone());
+        recovery::without_directory(storage, dir, name, self.topic_id(), config)
+    }
+
+    /// Creates this copy on disk, with the log start offset of `log` and the producers at that offset.
+    pub(crate) fn start_like(&mut self, log: &Self) -> io::Result<()> {
+        self.ensure_made()?;
+        self.is_tiered = log.is_tiered;
+        self.reset(log.log_start, log.inherited_producers(log.log_start)?)
     }
 
     /// The range to which the future replica `copy` must be truncated. This log may have been truncated and refilled since the copy's last append.

@@ -122,6 +122,11 @@ impl ReplicaSource for Replicas<'_> {
         }
     }
 
+    fn high_watermark(&self, replica: NodeId, _: Offset) -> Option<Offset> {
+        let node = &self.cluster.nodes[replica.0 as usize - 1];
+        Some(node.partition.as_ref()?.offsets().high_watermark)
+    }
+
     fn is_intact(&self, replica: NodeId) -> Option<bool> {
         let partition = self.cluster.nodes[replica.0 as usize - 1]
             .partition
@@ -316,7 +321,7 @@ impl DamageWorld {
                 u64::from(partition.discard_from_damage().is_ok()),
             );
             broker.partitions().settle_cuts(&[partition]);
-            (cluster.nodes[at].fetch, cluster.nodes[at].shown) = (Fetch::Idle, 0);
+            cluster.nodes[at].fetch = Fetch::Idle;
         } else if actions.attempt {
             let is_interrupted = !cluster.is_calm && self.chance.permille(150);
             if is_interrupted {

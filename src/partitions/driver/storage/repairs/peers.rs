@@ -139,6 +139,11 @@ impl ReplicaSource for Peers<'_> {
         Some(!own.any(DamagedReplica::lacks_records))
     }
 
+    fn high_watermark(&self, replica: NodeId, log_start: Offset) -> Option<Offset> {
+        let data = self.runtime.block_on(self.fetch(replica, log_start))?;
+        (data.error_code == 0).then_some(Offset(data.high_watermark))
+    }
+
     fn backup(&self) -> Option<&dyn ReplicaSource> {
         Some(self.backup.as_ref()?)
     }

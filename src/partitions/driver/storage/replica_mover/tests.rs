@@ -3,6 +3,7 @@
 mod compaction;
 mod damage;
 mod log_start;
+mod replacement;
 
 use std::path::{Path, PathBuf};
 

@@ -123,6 +123,18 @@ pub(super) fn kept_name(log: &TopicPartition, topic_id: TopicId) -> String {
     name_with(log, topic_id.0, DELETE_SUFFIX)
 }
 
+/// The name of a log between the two renames of its replacement. It differs from any other stray's only in its UUID.
+pub(super) fn replaced_name(log: &TopicPartition) -> String {
+    name_with(log, Uuid::max(), STRAY_SUFFIX)
+}
+
+/// The inverse of `replaced_name`, unless that may have truncated the topic.
+pub(super) fn replaced_log(name: &str) -> Option<TopicPartition> {
+    let is_candidate = name.ends_with(STRAY_SUFFIX) && name.len() < LONGEST_NAME;
+    let log = is_candidate.then(|| log_of(name))??;
+    (replaced_name(&log) == name).then_some(log)
+}
+
 fn name_with(log: &TopicPartition, uuid: Uuid, suffix: &str) -> String {
     let suffix = format!("-{}.{}{suffix}", log.partition, uuid.simple());
     let room = LONGEST_NAME.saturating_sub(suffix.len());

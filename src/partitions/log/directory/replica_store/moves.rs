@@ -15,7 +15,6 @@ use super::ReplicaStore;
 use super::checkpoints::LogIncarnation;
 use super::folders::{FUTURE_SUFFIX, retired_name};
 use crate::partition::partition_log::PartitionLog;
-use crate::startup::recovery;
 use dohle_base::types::TimestampMs;
 
 impl ReplicaStore {
@@ -26,20 +25,9 @@ impl ReplicaStore {
         self.storage.sync_dir(log.directory())?;
         self.storage.sync_dir(log.parent_directory())?;
         let name = retired_name(log.topic_partition(), FUTURE_SUFFIX);
-        let mut future = recovery::without_directory(
-            Arc::clone(&self.storage),
-            &self.path().join(name),
-            log.topic_partition().clone(),
-            log.topic_id(),
-            log.config().clone(),
-        );
+        let mut future = log.unmade_copy(Arc::clone(&self.storage), &self.path().join(name));
         future.incarnation = LogIncarnation::new(&self.count);
-        let start = log.log_start_offset();
-        let created = future.ensure_made().and_then(|()| {
-            future.is_tiered = log.is_tiered;
-            future.reset(start, log.inherited_producers(start)?)
-        });
-        if let Err(error) = created {
+        if let Err(error) = future.start_like(log) {
             // Startup would resume the move from this directory.
             let path = future.directory().to_owned();
             self.doomed.lock().folders.push((path, TimestampMs(0)));

@@ -123,6 +123,9 @@ impl ReplicaStore {
             .get_or_init(|| storage.file_system(dir).ok());
         let mark = dir.join(checkpoint::CLEAN_SHUTDOWN);
         let clean = storage.exists(&mark);
+        if !clean {
+            self.settle_replacements().map_err(at_dir())?;
+        }
         let found = self.read_checkpoints().map_err(at_dir())?;
         self.losses.load().map_err(at_dir())?;
         self.count.resume_from(found.last_number());

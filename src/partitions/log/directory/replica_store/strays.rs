@@ -4,7 +4,7 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::PathBuf;
 
-use super::folders::{STRAY_SUFFIX, retired_name};
+use super::folders::{DELETE_SUFFIX, STRAY_SUFFIX, retired_name};
 use crate::directory::checkpoint::PARTITION_METADATA;
 use crate::integrity::DamagedRange;
 use crate::partition::partition_log::{FetchedSlice, PartitionLog, ReadError};
@@ -34,7 +34,9 @@ impl PartitionLog {
     pub fn link_to_stray(&mut self) -> io::Result<PathBuf> {
         self.flush_now()?;
         let (storage, parent) = (&*self.storage, self.parent_directory());
-        let folder = parent.join(retired_name(&self.topic_partition, STRAY_SUFFIX));
+        // After a crash, the start deletes the incomplete directory.
+        let [folder, stray] = [DELETE_SUFFIX, STRAY_SUFFIX]
+            .map(|suffix| parent.join(retired_name(&self.topic_partition, suffix)));
         let link = || {
             storage.create_dir_all(&folder)?;
             for file in storage.list(self.directory())? {
@@ -46,10 +48,11 @@ impl PartitionLog {
             }
             let owner = self.metadata().to_string();
             write_atomically(storage, &folder.join(PARTITION_METADATA), owner.as_bytes())?;
+            storage.rename(&folder, &stray)?;
             storage.sync_dir(parent)
         };
         link().inspect_err(|_: &io::Error| drop(storage.remove_dir_all(&folder)))?;
-        Ok(folder)
+        Ok(stray)
     }
 
     /// Copies the intact batches of a range to a new stray directory, and returns that directory, or `None` if the range has no batches. A failed copy

@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::integrity::has_all_batches;
+use crate::integrity::ReplaceError;
 use dohle_base::types::{ProducerEpoch, ProducerId};
 use dohle_protocol::record_batch::Records;
 
@@ -132,16 +132,27 @@ fn damaged_files(log: &mut PartitionLog, random: &mut StdRng) -> Files {
     harm.apply(&files, name)
 }
 
-/// Like a follower, copies the whole log if no repair in place is possible.
+fn replaced(
+    log: &mut PartitionLog,
+    source: &dyn ReplicaSource,
+) -> Result<PartitionLog, ReplaceError> {
+    let mut new = log.begin_replacement()?;
+    let filled = new.fill((source, NodeId(0)), &|| true, TimestampMs(1));
+    let finished = filled.and_then(|()| new.finish(log, TimestampMs(1)));
+    log.end_repair();
+    finished?;
+    new.copy.restore_producers(false)?;
+    Ok(new.copy)
+}
+
+/// Copies the whole log if no repair in place is possible.
 fn repaired_or_replaced(mut log: PartitionLog, source: &PartitionLog) -> PartitionLog {
     let others = Others(vec![Some(source)]);
     let Some(shortfall) = repair(&mut log, &others, None) else {
         return log;
     };
     assert_eq!(shortfall.intact, [NodeId(0)].into());
-    let offsets = Offset::ZERO..log.log_end_offset();
-    assert!(has_all_batches(&others, NodeId(0), offsets));
-    let mut copy = copy_of(source);
+    let mut copy = replaced(&mut log, &others).unwrap();
     copy.on_high_watermark_updated(copy.log_end_offset());
     copy
 }
@@ -173,13 +184,15 @@ fn a_repair_changes_no_key_whichever_cleaner_is_ahead() {
 }
 
 /// Two replicas with damage in different batches of one block. With `is_in_header`, the damage also hides the other batches of that block.
-fn damaged_pair(is_in_header: bool) -> ([PartitionLog; 2], Table) {
+fn damaged_pair(is_in_header: bool, is_cleaned: bool) -> ([PartitionLog; 2], Table) {
     let mut logs = [(); 2].map(|()| reopened(storage_with(&Files::new())));
     let mut table = Table::new();
     write(&mut logs, &mut table, &mut StdRng::seed_from_u64(1));
     let mut batches = [1, 4].into_iter();
     let logs = logs.map(|mut old| {
-        compact(&mut old, 1);
+        if is_cleaned {
+            compact(&mut old, 1);
+        }
         old.close_clean().unwrap();
         let mut files = files_of(&*old.storage);
         let bytes = files.get_mut(&segments(&files)[0]).unwrap();
@@ -195,7 +208,7 @@ fn damaged_pair(is_in_header: bool) -> ([PartitionLog; 2], Table) {
 
 #[test]
 fn damaged_replicas_repair_each_other_if_checksums_prove_the_copies() {
-    let ([mut first, mut second], table) = damaged_pair(false);
+    let ([mut first, mut second], table) = damaged_pair(false, true);
     let others = Others(vec![Some(&second), None]);
     assert_eq!(repair(&mut first, &others, None), None);
     assert_eq!(repair(&mut second, &Others(vec![Some(&first)]), None), None);
@@ -205,17 +218,104 @@ fn damaged_replicas_repair_each_other_if_checksums_prove_the_copies() {
     );
 }
 
+/// Both replicas split the damaged block, and lose its checksum, before either serves its intact batches.
+fn salvage_both(first: &mut PartitionLog, second: &mut PartitionLog) {
+    for log in [first, second] {
+        assert!(repair(log, &Others(Vec::new()), None).is_some());
+    }
+}
+
+#[test]
+fn replicas_with_damage_in_one_block_repair_each_other() {
+    for (is_cleaned, is_simultaneous) in [(false, false), (false, true), (true, false)] {
+        let ([mut first, mut second], table) = damaged_pair(true, is_cleaned);
+        match is_simultaneous {
+            true => salvage_both(&mut first, &mut second),
+            false => drop(repair(&mut first, &Others(vec![Some(&second)]), None)),
+        }
+        assert_eq!(repair(&mut second, &Others(vec![Some(&first)]), None), None);
+        let first = repaired_or_replaced(first, &second);
+        assert_eq!(
+            [table_of(&first), table_of(&second)],
+            [table.clone(), table]
+        );
+    }
+}
+
+#[test]
+fn a_lagging_replica_supplies_the_damaged_batches_that_it_has() {
+    let ([mut leader, mut follower], table) = damaged_pair(true, false);
+    salvage_both(&mut leader, &mut follower);
+    let end = follower.damage()[0].ranges[0].first;
+    follower.truncate_to(end).unwrap();
+    let ([mut whole_block, _], _) = damaged_pair(true, false);
+    for log in [&mut leader, &mut whole_block] {
+        assert_eq!(repair(log, &Others(vec![Some(&follower)]), None), None);
+        assert_eq!(table_of(log), table);
+    }
+}
+
+#[test]
+fn a_replacement_keeps_the_local_tail_only_if_that_is_uncompacted() {
+    for is_tail_cleaned in [false, true] {
+        let random = &mut StdRng::seed_from_u64(1);
+        let (mut logs, mut table) = replicas(random);
+        let end = logs[1].log_end_offset();
+        write(&mut logs, &mut table, random);
+        let [mut log, mut source] = logs;
+        source.truncate_to(end).unwrap();
+        if is_tail_cleaned {
+            log.set_cleaner_checkpoint(None);
+            compact(&mut log, 7);
+        }
+        let copy = replaced(&mut log, &Others(vec![Some(&source)])).ok();
+        assert_eq!(
+            copy.as_ref().map(table_of),
+            (!is_tail_cleaned).then_some(table)
+        );
+    }
+}
+
+/// A replica whose cleaner runs after the first fetch.
+struct Compacting<'a>([Others<'a>; 2], std::cell::Cell<usize>);
+
+impl ReplicaSource for Compacting<'_> {
+    fn replicas(&self) -> Vec<NodeId> {
+        vec![NodeId(0)]
+    }
+
+    fn read(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
+        self.0[self.1.replace(1)].read(replica, offset)
+    }
+}
+
+#[test]
+fn a_copy_is_rejected_if_its_source_was_compacted_meanwhile() {
+    let mut logs = [(); 2].map(|()| reopened(storage_with(&Files::new())));
+    write(&mut logs, &mut Table::new(), &mut StdRng::seed_from_u64(1));
+    let [before, mut after] = logs;
+    compact(&mut after, 1);
+    let source = Compacting(
+        [&before, &after].map(|log| Others(vec![Some(log)])),
+        0.into(),
+    );
+    let copy = replaced(&mut copy_of(&before), &source);
+    assert!(matches!(copy, Err(ReplaceError::Source)));
+}
+
 #[test]
 fn without_checksums_damaged_replicas_wait_until_a_skip_chooses_one() {
-    let ([mut first, mut second], _) = damaged_pair(true);
-    repair(&mut first, &Others(vec![Some(&second)]), None);
-    repair(&mut second, &Others(vec![Some(&first)]), None);
+    let ([mut first, mut second], _) = damaged_pair(true, true);
+    salvage_both(&mut first, &mut second);
     let others = Others(vec![Some(&second)]);
     let shortfall = repair(&mut first, &others, None).unwrap();
     assert_eq!(shortfall.damaged_elsewhere, [NodeId(0)].into());
     assert!(shortfall.intact.is_empty() && shortfall.unreachable.is_empty());
     let offsets = Offset::ZERO..first.log_end_offset();
-    assert!(!has_all_batches(&others, NodeId(0), offsets.clone()));
+    assert!(matches!(
+        replaced(&mut first, &others),
+        Err(ReplaceError::Source)
+    ));
     let undecided = Some(dohle_explain::damage::Outcome::Abort);
     let skip = Skip { offsets, undecided };
     assert_eq!(repair_or_skip(&mut first, &others, Some(&skip)), None);

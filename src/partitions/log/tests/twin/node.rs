@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::directory::replica_store::Opening;
+use crate::integrity::ReplaceError;
 use crate::integrity::tests::Others;
 use crate::integrity::verify::now;
 use crate::test_log::config;
@@ -17,7 +18,7 @@ use dohle_base::disk::fault::FaultStorage;
 use dohle_base::disk::log_dir::LogDir;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
 use dohle_base::shortfall::Shortfall;
-use dohle_base::types::{Offset, TopicId, TopicPartition};
+use dohle_base::types::{NodeId, Offset, TopicId, TopicPartition};
 
 const DIRS: [&str; 2] = ["/a", "/b"];
 const TOPIC_ID: TopicId = TopicId(uuid::Uuid::from_u128(7));
@@ -183,6 +184,14 @@ impl Node {
         (self.at, self.journal) = (1 - self.at, None);
         to.finish_promotion((&mut copy, from), now())
             .inspect_err(|_| drop(self.disk.sync_dir(Path::new(DIRS[self.at]))))
+    }
+
+    /// Replaces the log with a copy of a source's.
+    pub fn replace(&mut self, sources: &Others<'_>, replica: NodeId) -> Result<(), ReplaceError> {
+        let mut copy = self.log.begin_replacement()?;
+        copy.fill((sources, replica), &|| true, now())?;
+        self.stores[self.at].replace(&mut self.log, &mut copy, now())?;
+        Ok(self.log.restore_producers(false)?)
     }
 
     /// Repairs in place as much as the sources allow.

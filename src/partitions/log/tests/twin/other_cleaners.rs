@@ -7,10 +7,9 @@ use rand::seq::IndexedRandom;
 
 use super::calls::compact;
 use super::kinds::Kind;
-use super::node::{Node, copy_from};
+use super::node::Node;
 use super::observations::{check_last_stable_offset, fetch_all};
 use super::operations::Run;
-use crate::integrity::has_all_batches;
 use crate::integrity::tests::Others;
 use crate::integrity::verify::{TEST_CLOCK, now};
 use crate::producers::producer_recovery::ProducerSnapshots;
@@ -158,17 +157,7 @@ impl Run {
         let Some(&leader) = shortfall.intact.first() else {
             return false;
         };
-        assert!(has_all_batches(sources, leader, history.start..history.end));
-        node.cut = node.log.begin_anew_at(Offset::ZERO).unwrap();
-        node.settle();
-        let source = sources.0[leader.0 as usize].unwrap();
-        copy_from(source, &mut node.log, usize::MAX).unwrap();
-        // The source has missed the truncations and deletions since the damage.
-        node.cut = node.log.cut_to(history.end).unwrap();
-        node.settle();
-        node.log.flush_now().unwrap();
-        node.log.on_high_watermark_updated(history.high_watermark);
-        node.log.delete_records_before(history.start).unwrap();
+        node.replace(sources, leader).unwrap();
         history.thinned_below = history.thinned_below.max(history.start);
         true
     }
