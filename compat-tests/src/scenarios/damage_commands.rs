@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -9,6 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 use dohle_testkit::process::Process;
 use dohle_testkit::wait;
 use rustix::process::Signal;
+use serde_json::json;
 
 use super::Test;
 use super::damage::{Fault, Outcome, files, flip_text, log_command, metric, outcome, stop};
@@ -33,6 +35,10 @@ pub fn listed() -> Vec<Test> {
         Test::new("damage::skip_gives_up_the_last_copy", |_| skip()).ours_only(),
         Test::new("damage::skip_keeps_transaction_outcomes", |_| {
             skip_markers()
+        })
+        .ours_only(),
+        Test::new("damage::two_compacted_logs_are_replaced_at_once", |_| {
+            compacted()
         })
         .ours_only(),
         rollback,
@@ -152,6 +158,61 @@ fn running() -> Result<()> {
     wait_until_repaired(&segment, "t-40")?;
     ensure!(scrubbed()? > 0.0);
     Ok(())
+}
+
+/// Two replicas of a cleaned log have damage that no checksum describes. They serve all records after the third has died.
+fn compacted() -> Result<()> {
+    let cluster = Cluster::start(3, &[NO_SCRUBBER, "log.cleaner.backoff.ms=100"])?;
+    cluster.wait_until_whole()?;
+    let options = [
+        ("internal.segment.bytes", "1024"),
+        ("cleanup.policy", "compact"),
+        ("min.cleanable.dirty.ratio", "0"),
+    ];
+    let (address, values) = (cluster.address(3), spoken::values("t", RECORDS));
+    spoken::create(&address, "t", &[3, 1, 2], &options)?;
+    spoken::end(&address, "t")?;
+    let mut records = vec![("t-0", "superseded")];
+    records.extend(values.iter().map(|value| (value.as_str(), value.as_str())));
+    for (key, value) in records {
+        let batch = json!({"records": [{"key": key, "value": value, "timestamp": "now"}]});
+        let topics = json!([{"name": "t", "partition_data": [{"records": batch}]}]);
+        let request = json!({"acks": -1, "timeout_ms": 30_000, "topic_data": topics});
+        settled(&address, "Produce", 9, &request)?;
+    }
+    for node in 1..=3 {
+        let first = folder(&cluster, node, "t").join("00000000000000000000.log");
+        wait::soon("the log is cleaned", || {
+            let bytes = fs::read(&first);
+            Ok(bytes.is_ok_and(|bytes| !String::from_utf8_lossy(&bytes).contains("superseded")))
+        })?;
+    }
+    let inode = |node: u16| fs::metadata(folder(&cluster, node, "t")).map(|found| found.ino());
+    let damaged = [(1, inode(1)?), (2, inode(2)?)];
+    for (node, text) in [(1, "t-3"), (2, "t-5")] {
+        stop(&cluster, node, Signal::TERM)?;
+        flip_text(&folder(&cluster, node, "t"), text)?;
+        for manifest in files(&folder(&cluster, node, "t"), "manifest") {
+            fs::remove_file(manifest)?;
+        }
+    }
+    for node in [1, 2] {
+        cluster.restart(node)?;
+    }
+    cluster.wait_until_whole()?;
+    for (node, old) in damaged {
+        wait::soon("the log is replaced", || {
+            let is_intact = log_command(&cluster, node, "verify --topic t")?.is_success;
+            Ok(is_intact && inode(node).is_ok_and(|new| new != old))
+        })?;
+        ensure!(files(&cluster.data_dir(node), "-stray").is_empty());
+    }
+    spoken::shown(&address, "t", |shown| shown.in_sync == 3)?;
+    cluster.kill(3)?;
+    spoken::shown(&cluster.address(1), "t", |shown| {
+        matches!(shown.leader, Some(1 | 2))
+    })?;
+    check_records(&cluster, "t", &values)
 }
 
 fn dohle(cluster: &Cluster, args: &str) -> Result<Outcome> {
@@ -440,13 +501,12 @@ fn rollback() -> Result<()> {
         spoken::write(&address, "t", -1, &more)?;
         values.extend(more);
         values.drain(..20);
-        let topics =
-            serde_json::json!([{"name": "t", "partitions": [{"offset": 20 * (round + 1)}]}]);
+        let topics = json!([{"name": "t", "partitions": [{"offset": 20 * (round + 1)}]}]);
         settled(
             &address,
             "DeleteRecords",
             2,
-            &serde_json::json!({"topics": topics, "timeout_ms": 30_000}),
+            &json!({"topics": topics, "timeout_ms": 30_000}),
         )?;
         check_records(&cluster, "t", &values)?;
         process.stop(signal, wait::SOON)?;

@@ -133,7 +133,7 @@ impl fmt::Display for RepairState {
                 let brokers: Vec<String> = brokers.iter().map(name).collect();
                 write!(
                     f,
-                    "{} may have a good copy but cannot be reached",
+                    "{} may have a good copy but cannot be reached, or cannot supply it yet",
                     listed(&brokers)
                 )
             }

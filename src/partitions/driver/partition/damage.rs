@@ -531,7 +531,7 @@ impl Partition {
                     .map(|node| node.0)
                     .partition(|id| *id == OBJECT_STORE);
                 if !replicas.is_empty() {
-                    dohle_base::warn!(partition = %self, damage, ?replicas, "log repair is waiting for unreachable replicas");
+                    dohle_base::warn!(partition = %self, damage, ?replicas, "log repair is waiting for unreachable or out-of-sync replicas");
                 }
                 if !store.is_empty() {
                     dohle_base::warn!(partition = %self, damage, "log repair is waiting for the object store");

@@ -4,6 +4,7 @@ use std::io::IoSlice;
 
 use super::*;
 use dohle_base::disk::storage::OpenMode;
+use dohle_controller::PartitionState;
 use dohle_log::cleaner::Cleaner;
 use dohle_log::integrity::{ReplicaAnswer, ReplicaSource};
 use dohle_log::test_log::{clean, read_bytes};
@@ -43,14 +44,19 @@ impl ReplicaSource for Source {
     }
 }
 
+fn append(node: &Node, key: u8) -> tokio::sync::oneshot::Receiver<CommitOutcome> {
+    let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
+    batch.append(NOW, Some(&[key]), Some(b"value"), &[]);
+    let appended = (node.partition()).append(&batch.build(), AppendOrigin::Client, true, NOW);
+    appended.unwrap().commit.unwrap()
+}
+
 /// The second segment supersedes the first record.
 fn written(storage: Arc<dyn Storage>) -> Node {
     let node = fresh(storage);
     let partition = node.partition();
     for (offset, key) in (1..=END).zip(b"abacde") {
-        let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
-        batch.append(NOW, Some(&[*key]), Some(b"value"), &[]);
-        drop(partition.append(&batch.build(), AppendOrigin::Client, true, NOW));
+        drop(append(&node, *key));
         if offset % 2 == 0 {
             partition.with_log(|log| log.roll()).unwrap();
         }
@@ -95,16 +101,29 @@ fn repair(node: &Node, source: &Source) -> Option<RepairStatus> {
 #[tokio::test]
 async fn a_replacement_keeps_the_role_and_the_uncommitted_records() {
     let (node, source) = damaged(Arc::new(MemStorage::default()));
-    let pending = node.append(1);
+    let pending = append(&node, b'f');
     assert_eq!(repair(&node, &source), None);
     assert_eq!(pending.await.unwrap(), Ok(()));
-    drop(source.node.append(1));
+    drop(append(&source.node, b'f'));
     assert_eq!(node.batches(), source.node.batches());
-    let next = node.append(1);
+    let next = append(&node, b'g');
     node.partition().flush();
     assert_eq!(next.await.unwrap(), Ok(()));
     assert!(!node.partition().has_loss());
     assert_eq!(node.partition().dir().log_count(), 1);
+}
+
+#[test]
+fn followers_and_observers_replace_their_logs() {
+    for replicas in [vec![NodeId(2), ME], vec![NodeId(2)]] {
+        let (node, source) = damaged(Arc::new(MemStorage::default()));
+        let nodes = || replicas.iter().copied().collect();
+        let state = PartitionState::new(nodes(), nodes(), NodeId(2), LeaderEpoch(5));
+        node.partition().on_metadata(&state, ME, &Arc::default());
+        assert_eq!(repair(&node, &source), None);
+        assert_eq!(node.batches(), source.node.batches());
+        assert!(!node.partition().has_loss());
+    }
 }
 
 #[test]
