@@ -196,7 +196,7 @@ impl DamagedReplica {
                 )
             }
             RepairState::Failing(_) => format!(
-                "check the disk of broker {broker}; if it is full, free enough space for one segment"
+                "check the disk of broker {broker}; if it is full, free enough space for one segment, or for the whole log if it is compacted"
             ),
         }
     }

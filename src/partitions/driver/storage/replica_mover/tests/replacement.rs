@@ -1,5 +1,6 @@
 //! Replaces a damaged compacted log with that of a replica whose cleaner is ahead.
 
+use std::cell::Cell;
 use std::io::IoSlice;
 
 use super::*;
@@ -19,6 +20,8 @@ struct Source {
     high_watermark: i64,
     /// The broker dies when this offset is fetched.
     dies_at: Option<i64>,
+    /// Runs once, between the repair in place and the copy.
+    before_copy: Cell<Option<Box<dyn FnOnce()>>>,
 }
 
 impl ReplicaSource for Source {
@@ -40,14 +43,15 @@ impl ReplicaSource for Source {
     }
 
     fn high_watermark(&self, _: NodeId, _: Offset) -> Option<Offset> {
+        self.before_copy.take().into_iter().for_each(|run| run());
         Some(Offset(self.high_watermark))
     }
 }
 
-fn append(node: &Node, key: u8) -> tokio::sync::oneshot::Receiver<CommitOutcome> {
+fn append(partition: &Arc<Partition>, key: u8) -> tokio::sync::oneshot::Receiver<CommitOutcome> {
     let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
     batch.append(NOW, Some(&[key]), Some(b"value"), &[]);
-    let appended = (node.partition()).append(&batch.build(), AppendOrigin::Client, true, NOW);
+    let appended = partition.append(&batch.build(), AppendOrigin::Client, true, NOW);
     appended.unwrap().commit.unwrap()
 }
 
@@ -56,7 +60,7 @@ fn written(storage: Arc<dyn Storage>) -> Node {
     let node = fresh(storage);
     let partition = node.partition();
     for (offset, key) in (1..=END).zip(b"abacde") {
-        drop(append(&node, *key));
+        drop(append(&partition, *key));
         if offset % 2 == 0 {
             partition.with_log(|log| log.roll()).unwrap();
         }
@@ -84,6 +88,7 @@ fn damaged(storage: Arc<dyn Storage>) -> (Node, Source) {
         node: written(Arc::new(MemStorage::default())),
         high_watermark: END,
         dies_at: None,
+        before_copy: Cell::default(),
     };
     let mut cleaner = Cleaner::new(1 << 16, 0.9, 4096);
     let partition = source.node.partition();
@@ -98,17 +103,19 @@ fn repair(node: &Node, source: &Source) -> Option<RepairStatus> {
     partition.damage_report().map(|report| report.status)
 }
 
-#[tokio::test]
-async fn a_replacement_keeps_the_role_and_the_uncommitted_records() {
+#[test]
+fn a_replacement_keeps_the_role_and_the_uncommitted_records() {
     let (node, source) = damaged(Arc::new(MemStorage::default()));
-    let pending = append(&node, b'f');
+    let (partition, (sender, pending)) = (node.partition(), std::sync::mpsc::channel());
+    let write = move || sender.send(append(&partition, b'f')).unwrap();
+    source.before_copy.set(Some(Box::new(write)));
     assert_eq!(repair(&node, &source), None);
-    assert_eq!(pending.await.unwrap(), Ok(()));
-    drop(append(&source.node, b'f'));
+    assert_eq!(pending.recv().unwrap().try_recv().unwrap(), Ok(()));
+    drop(append(&source.node.partition(), b'f'));
     assert_eq!(node.batches(), source.node.batches());
-    let next = append(&node, b'g');
+    let mut next = append(&node.partition(), b'g');
     node.partition().flush();
-    assert_eq!(next.await.unwrap(), Ok(()));
+    assert_eq!(next.try_recv().unwrap(), Ok(()));
     assert!(!node.partition().has_loss());
     assert_eq!(node.partition().dir().log_count(), 1);
 }
