@@ -366,7 +366,7 @@ mod tests {
                 damaged_elsewhere: nodes(&[2]),
                 ..Shortfall::default()
             });
-            let actions = repair.review(ME, &partition(leader, &[1, 2]), Tick(GRACE_MS));
+            let actions = repair.review(ME, &partition(leader, &[1, 2]), Tick(3_000));
             assert!(!actions.yield_leadership && !repair.must_stay_out_of_isr());
             assert!(!actions.recopy && repair.alternatives() == [2]);
             assert_eq!(repair.reported_status(), status);
