@@ -100,7 +100,7 @@ impl fmt::Display for DamagedFile {
 #[serde(rename_all = "snake_case")]
 pub enum RepairState {
     Repairing,
-    /// The repair is waiting for these brokers (or `OBJECT_STORE`), which may have a copy but cannot be reached.
+    /// The repair is waiting for these brokers (or `OBJECT_STORE`), which may have a copy but cannot be reached or are out of sync.
     Waiting(Vec<i32>),
     NoCopy,
     /// The repair is failing with this error.
@@ -133,7 +133,7 @@ impl fmt::Display for RepairState {
                 let brokers: Vec<String> = brokers.iter().map(name).collect();
                 write!(
                     f,
-                    "{} may have a good copy but cannot be reached",
+                    "{} may have a good copy but cannot be reached, or cannot supply it yet",
                     listed(&brokers)
                 )
             }
@@ -196,7 +196,7 @@ impl DamagedReplica {
                 )
             }
             RepairState::Failing(_) => format!(
-                "check the disk of broker {broker}; if it is full, free enough space for one segment"
+                "check the disk of broker {broker}; if it is full, free enough space for one segment, or for the whole log if it is compacted"
             ),
         }
     }
