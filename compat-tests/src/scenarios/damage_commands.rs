@@ -77,6 +77,8 @@ fn expect(
 /// Reads with librdkafka's defaults, which check no CRC, until the last of `expected` has arrived.
 fn check_records(cluster: &Cluster, topic: &str, expected: &[String]) -> Result<()> {
     use rdkafka::consumer::{BaseConsumer, Consumer as _};
+    use rdkafka::error::KafkaError::MessageConsumption;
+    use rdkafka::types::RDKafkaErrorCode::BrokerTransportFailure;
     use rdkafka::{ClientConfig, Message as _, Offset, TopicPartitionList};
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", cluster.bootstrap())
@@ -87,10 +89,20 @@ fn check_records(cluster: &Cluster, topic: &str, expected: &[String]) -> Result<
     assignment.add_partition_offset(topic, 0, Offset::Beginning)?;
     consumer.assign(&assignment)?;
     let mut read = Vec::new();
+    let deadline = std::time::Instant::now() + 2 * wait::SOON;
     while read.last() != expected.last() {
+        ensure!(
+            std::time::Instant::now() < deadline,
+            "no record after {read:?}"
+        );
         let record = consumer
             .poll(wait::SOON)
-            .with_context(|| format!("no record after {read:?}"))??;
+            .with_context(|| format!("no record after {read:?}"))?;
+        // The client reports each failed connection to a node that is down.
+        let record = match record {
+            Err(MessageConsumption(BrokerTransportFailure)) => continue,
+            record => record?,
+        };
         read.push(String::from_utf8_lossy(record.payload().unwrap_or_default()).into_owned());
     }
     ensure!(read == expected, "{read:?}");
