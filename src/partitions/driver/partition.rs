@@ -77,7 +77,7 @@ use dohle_partition_logic::assignment::Assignment;
 use dohle_partition_logic::byte_counts::ByteCounts;
 use dohle_partition_logic::catch_up::Lag;
 use dohle_partition_logic::flush_state::FlushState;
-use dohle_partition_logic::old_copy::CopyCheck;
+use dohle_partition_logic::old_copy::{CopyCheck, FirstCopy};
 use dohle_partition_logic::record_age::RecordAges;
 use dohle_partition_logic::role::Role;
 use dohle_partition_logic::serving::Access;
@@ -108,6 +108,7 @@ struct State {
     role: Role<Leading>,
     trust: Trust,
     copy_check: CopyCheck,
+    first_copy: FirstCopy,
     /// A stale log has been saved as a stray, but not discarded yet.
     is_copy_saved: bool,
     lag: Lag,
@@ -185,6 +186,7 @@ impl Partition {
                 role: Role::Follower,
                 trust: Trust::default(),
                 copy_check: CopyCheck::COMPLETE,
+                first_copy: FirstCopy::Done,
                 is_copy_saved: false,
                 lag: Lag::default(),
                 losses: None,

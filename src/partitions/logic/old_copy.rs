@@ -14,7 +14,7 @@
 use std::ops::Range;
 
 use crate::assignment::Assignment;
-use dohle_base::types::{Offset, TimestampMs};
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 
 /// A stamp is renewed this many times per `delete.retention.ms`.
 const STAMPS_PER_RETENTION: i64 = 8;
@@ -67,6 +67,31 @@ pub enum CopyCheck {
     Complete {
         stamped: Option<TimestampMs>,
     },
+}
+
+/// The copy into an empty log. Other replicas may have expired tombstones before it began, so only one leader's log is a safe source.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum FirstCopy {
+    #[default]
+    Done,
+    InTerm(LeaderEpoch),
+    AfterLeaderChange,
+}
+
+impl FirstCopy {
+    /// Returns whether the log is stale: it may have records whose tombstones or markers the new leader lacks.
+    pub fn on_fetched(&mut self, term: LeaderEpoch, fetched: &Fetched) -> bool {
+        *self = match *self {
+            _ if fetched.log.is_empty() => Self::InTerm(term),
+            Self::InTerm(first) if first != term => Self::AfterLeaderChange,
+            other => other,
+        };
+        let is_stale = *self == Self::AfterLeaderChange && fetched.has_gap;
+        if !is_stale && fetched.end >= fetched.high_watermark {
+            *self = Self::Done;
+        }
+        is_stale
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -84,6 +84,8 @@ pub struct Repair {
     must_stay_out_of_isr: bool,
     /// Another in-sync or eligible replica should serve the partition instead of this one.
     has_better_replica: bool,
+    /// This replica has made way for one that is damaged elsewhere. It does so once, so that the two do not alternate.
+    has_made_way: bool,
 }
 
 impl Repair {
@@ -97,6 +99,7 @@ impl Repair {
             error: None,
             must_stay_out_of_isr: false,
             has_better_replica: true,
+            has_made_way: false,
         }
     }
 
@@ -196,7 +199,15 @@ impl Repair {
         let eligible = partition.quorum_set().unwrap_or(partition.elr());
         self.has_better_replica =
             partition.isr.iter().any(is_better) || eligible.iter().any(is_better);
-        if leader == me && is_overdue && self.has_better_replica {
+        // An intact replica may be stuck at this log's damage, and able to catch up from a log that is damaged elsewhere.
+        let makes_way = self.shortfall.as_ref().is_some_and(|found| {
+            let mut others = partition.isr.iter();
+            !self.has_made_way
+                && !found.lagging.is_empty()
+                && others.any(|node| found.damaged_elsewhere.contains(node))
+        });
+        if leader == me && is_overdue && (self.has_better_replica || makes_way) {
+            self.has_made_way |= makes_way;
             self.grace_ends_at = now.plus_ms(GRACE_MS);
             actions.yield_leadership = true;
         }
@@ -371,6 +382,18 @@ mod tests {
             assert!(!actions.recopy && repair.alternatives() == [2]);
             assert_eq!(repair.reported_status(), status);
         }
+    }
+
+    #[test]
+    fn a_leader_makes_way_once_for_a_log_from_which_an_intact_replica_can_catch_up() {
+        let mut repair = after(Shortfall {
+            lagging: nodes(&[3]),
+            damaged_elsewhere: nodes(&[2]),
+            ..Shortfall::default()
+        });
+        let state = partition(1, &[1, 2]);
+        let yields = [0, 3_000, 9_000].map(|at| repair.review(ME, &state, Tick(at)));
+        assert_eq!(yields.map(|own| own.yield_leadership), [false, true, false]);
     }
 
     #[test]

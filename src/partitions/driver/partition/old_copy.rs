@@ -11,7 +11,7 @@ use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 use dohle_log::Loss;
 use dohle_partition_logic::fetcher::Position;
 use dohle_partition_logic::observer_copy::compacted_range;
-use dohle_partition_logic::old_copy::{Action, CopyCheck, Fetched, SyncStamp};
+use dohle_partition_logic::old_copy::{Action, CopyCheck, Fetched, FirstCopy, SyncStamp};
 use dohle_partition_logic::role::Role;
 use dohle_partition_logic::trust::LogConfidence;
 use dohle_protocol::record_batch::Batches;
@@ -56,9 +56,9 @@ impl Partition {
         sent: FromLeader<'_>,
         now: TimestampMs,
     ) -> Result<(), FollowError> {
-        let check = state.copy_check;
-        if check == CopyCheck::Unchecked && matches!(state.role, Role::Follower) {
-            let end = state.log.log_end_offset();
+        let (check, end) = (state.copy_check, state.log.log_end_offset());
+        let is_first = state.first_copy != FirstCopy::Done || state.log.log_start_offset() == end;
+        if (check == CopyCheck::Unchecked || is_first) && matches!(state.role, Role::Follower) {
             let last = Batches::new(sent.records).map_while(Result::ok).last();
             let fetched = Fetched {
                 log: state.log.log_start_offset()..end,
@@ -73,7 +73,12 @@ impl Partition {
                 io::Result::Ok(stamp.is_some_and(|at| SyncStamp::from_fields(at).covers(current)))
             };
             let checked = check.on_fetched(&fetched, is_covered)?;
-            state.copy_check = checked;
+            let term = state.assignment.term;
+            let is_mixed = state.first_copy.on_fetched(term, &fetched);
+            state.copy_check = match is_mixed && state.assignment.is_out_of_sync() {
+                true => CopyCheck::Stale,
+                false => checked,
+            };
         }
         match state.copy_action() {
             Action::Append => return Ok(()),
@@ -176,6 +181,28 @@ mod tests {
         follower.store_sync_stamp(TimestampMs(0));
         follower.set_confidence(LogConfidence::Unproven, None);
         follower
+    }
+
+    #[test]
+    fn a_first_copy_restarts_at_a_gap_after_a_leader_change() {
+        for (leader, offset, is_kept) in [(2, 5, true), (3, 2, true), (3, 5, false)] {
+            let follower = partition(&[("durable.acks", "false"), ("cleanup.policy", "compact")]);
+            let follow = |leader, leader_epoch, offset: i64| {
+                let isr = [2, 3].into();
+                let state = PartitionState::new([2, 3, 1].into(), isr, leader, leader_epoch);
+                follower.on_metadata(&state, NodeId(1), &Arc::default());
+                let sent = FromLeader {
+                    leader_epoch,
+                    records: &[&offset.to_be_bytes()[..], &batch(0, 2, 1)[8..]].concat(),
+                    high_watermark: Offset(20),
+                    log_start: Offset::ZERO,
+                };
+                follower.append_fetched(sent, None, TimestampMs(0)).is_ok()
+            };
+            assert!(follow(NodeId(2), EPOCH, 0));
+            let is_appended = follow(NodeId(leader), LeaderEpoch(leader - 1), offset);
+            assert_eq!((is_appended, follower.needs_recopy()), (is_kept, !is_kept));
+        }
     }
 
     #[test]

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Partition;
+use super::{Partition, State};
+use dohle_base::disk::is_disk_full;
 use dohle_base::shortfall::Shortfall;
 use dohle_base::types::{NodeId, Offset};
 use dohle_host::wall_clock;
@@ -17,6 +18,18 @@ const FLUSH_POLL: Duration = Duration::from_millis(1);
 /// The most polls for the end of a flush, during which no acknowledgment is sent.
 const MAX_FLUSH_POLLS: usize = 2_000;
 
+impl State {
+    /// A follower that is copying this leader's log would not notice the swap, and could mix the two logs. It does notice a new leader, so the swap
+    /// waits for the handover if `source` can take over.
+    fn check_followers(&self, source: NodeId) -> Result<(), ReplaceError> {
+        let mut heirs = (self.role.followers().into_iter()).flat_map(|own| own.replicas.heirs());
+        match self.assignment.is_under_replicated && heirs.any(|heir| heir == source) {
+            true => Err(ReplaceError::InUse),
+            false => Ok(()),
+        }
+    }
+}
+
 impl Partition {
     /// Tries the intact replicas in turn. Those that cannot supply their log count as lagging.
     pub(super) fn replace_log(
@@ -25,15 +38,18 @@ impl Partition {
         source: &dyn ReplicaSource,
         shortfall: &mut Shortfall,
     ) -> Result<(), ReplaceError> {
+        let mut failure = ReplaceError::Source;
         for replica in source.replicas() {
             if shortfall.intact.remove(&replica) {
                 match self.replace_from(logs, source, replica) {
-                    Err(ReplaceError::Source) => shortfall.lagging.insert(replica),
+                    Err(ReplaceError::Source) => _ = shortfall.lagging.insert(replica),
+                    // Another replica's log may be smaller.
+                    Err(ReplaceError::Io(error)) if is_disk_full(&error) => failure = error.into(),
                     replaced => return replaced,
-                };
+                }
             }
         }
-        Err(ReplaceError::Source)
+        Err(failure)
     }
 
     fn replace_from(
@@ -51,6 +67,7 @@ impl Partition {
         has_committed_records()?;
         let mut copy = {
             let mut state = self.state.lock();
+            state.check_followers(replica)?;
             (state.usable().and(state.check_settled())).map_err(|_| ReplaceError::InUse)?;
             state.detached(|log| log.begin_replacement())?
         };
@@ -65,7 +82,9 @@ impl Partition {
             has_committed_records()?;
             while !self.with_log(|log| copy.catch_up(log, wall_clock()))? {}
             copy.flush()?;
-            self.rewriting_from(Offset::ZERO, || self.swap_replacement(logs, &mut copy))
+            self.rewriting_from(Offset::ZERO, || {
+                self.swap_replacement(logs, replica, &mut copy)
+            })
         };
         let replaced = replace();
         self.with_log(|log| log.end_repair());
@@ -82,9 +101,11 @@ impl Partition {
     fn swap_replacement(
         self: &Arc<Self>,
         logs: &LogManager,
+        source: NodeId,
         copy: &mut Replacement,
     ) -> Result<(), ReplaceError> {
         let mut state = self.state.lock();
+        state.check_followers(source)?;
         if state.flush.is_held() {
             return Err(ReplaceError::InUse);
         }
