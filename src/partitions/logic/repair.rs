@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_compacted_log_keeps_its_role_while_no_in_sync_replica_is_intact() {
+    fn a_compacted_log_keeps_its_role_unless_an_intact_replica_needs_another_leader() {
         use RepairStatus::{NoCopy, Waiting};
         for (leader, lagging, status) in [
             (1, &[3][..], Waiting(vec![NodeId(3)])),
@@ -378,7 +378,8 @@ mod tests {
                 ..Shortfall::default()
             });
             let actions = repair.review(ME, &partition(leader, &[1, 2]), Tick(3_000));
-            assert!(!actions.yield_leadership && !repair.must_stay_out_of_isr());
+            assert_eq!(actions.yield_leadership, !lagging.is_empty());
+            assert!(!repair.must_stay_out_of_isr());
             assert!(!actions.recopy && repair.alternatives() == [2]);
             assert_eq!(repair.reported_status(), status);
         }
