@@ -443,8 +443,8 @@ pub fn problems(shared: &Shared, output: &str) -> Vec<String> {
     let is_left_by_outage = |evidence: String| {
         evidence.contains("metadata lacks their topics")
             || evidence.contains("were never committed")
-            // An ordinary outage exceeds half of `TOMBSTONE_RETENTION`. It never justifies a new copy of an internal topic.
-            || (evidence.contains("to copy them again") && !evidence.contains('_'))
+            // An ordinary outage exceeds half of `TOMBSTONE_RETENTION`. An internal topic is copied again only if a new disk has no sync stamp yet.
+            || (evidence.contains("to copy them again") && (has_new_disks || !evidence.contains('_')))
     };
     findings(output)
         .iter()

@@ -91,6 +91,10 @@ impl Partition {
         Err(FollowError::Stale)
     }
 
+    pub(crate) fn is_first_copy(&self) -> bool {
+        self.state.lock_while_detached().first_copy != FirstCopy::Done
+    }
+
     pub fn needs_recopy(&self) -> bool {
         self.state.lock_while_detached().copy_action() == Action::Recopy
     }

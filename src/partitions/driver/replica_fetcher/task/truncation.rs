@@ -105,8 +105,11 @@ impl Task {
             let (mut positions, mut logs) = (Vec::new(), Vec::new());
             for copy in copies {
                 let partition = copy.partition;
+                let is_first_copy = partition.is_first_copy();
                 let position = partition.discard_old_copy(copy.leader_epoch, copy.offset);
                 match &position {
+                    // A leader change explains this, so the operator need not look for a restored disk.
+                    Ok(_) if is_first_copy => {}
                     Ok(_) => {
                         let name =
                             TopicPartition::new(Arc::clone(&partition.topic), partition.index.0);
