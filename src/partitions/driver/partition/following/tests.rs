@@ -98,7 +98,7 @@ fn a_response_from_before_a_truncation_leaves_no_gap() {
 }
 
 #[test]
-fn only_an_observer_discards_its_log_at_a_gap_after_a_leader_change() {
+fn an_observer_and_a_first_copy_discard_their_logs_at_a_gap_after_a_leader_change() {
     for (replicas, gap, is_stale) in [
         (vec![2], 1, true),
         (vec![2], 0, false),
@@ -116,7 +116,10 @@ fn only_an_observer_discards_its_log_at_a_gap_after_a_leader_change() {
                 log_start: Offset::ZERO,
             };
             assert_eq!(follower.is_stale_copy(sent), is_stale && epoch == 2);
-            follower.append_fetched(sent, None, TimestampMs(0)).unwrap();
+            let appended = follower.append_fetched(sent, None, TimestampMs(0));
+            let is_mixed = replicas.contains(&1) && epoch == 2;
+            assert_eq!(appended.is_err(), is_mixed);
+            assert_eq!(follower.needs_recopy(), is_mixed);
         }
     }
 }
