@@ -5,7 +5,11 @@
 #   packages/build.sh BINARY                 packages an existing binary of either architecture, such as that of `cargo install`
 set -euo pipefail
 binary=
-[ ! -f "${1-}" ] || binary=$(realpath "$1")
+if [ -f "${1-}" ]; then
+    binary=$(realpath "$1")
+elif [[ ${1-} == */* ]]; then
+    echo "$1 is not a file: pass the path of a dohle binary" >&2 && exit 1
+fi
 cd "$(dirname "$0")/.."
 # shellcheck source=packages/toolchain.sh
 . packages/toolchain.sh
@@ -26,7 +30,10 @@ install -D -m 755 "$binary" "$root/usr/bin/dohle"
 install -D -m 644 packages/dohle.toml "$root/etc/dohle/dohle.toml"
 install -D -m 644 packages/dohle.service "$root/usr/lib/systemd/system/dohle.service"
 install -D -m 644 -t "$root/usr/share/doc/dohle" README.md SECURITY.md LICENSE packages/debian/copyright config/dohle.reference.toml config/metrics.md
-find docs config/*.md conformance/DIFFERENCES.md -type f -exec install -D -m 644 {} "$root/usr/share/doc/dohle/{}" \;
+# The manual links to these references and examples, and to the READMEs of the crates.
+mapfile -t readmes < <(find src -name README.md)
+find docs config/*.{md,toml,yml,json} config/{compose,kubernetes}/*.yaml config/helm/{README.md,dohle/values.yaml} conformance/{DIFFERENCES,MATRIX}.md \
+    {benches,packages}/README.md "${readmes[@]}" -type f -exec install -D -m 644 {} "$root/usr/share/doc/dohle/{}" \;
 packages/dependencies.sh "$target" | install -m 644 /dev/stdin "$root/usr/share/doc/dohle/dependencies.tsv"
 packages/licenses.sh "$root/usr/share/doc/dohle"
 
