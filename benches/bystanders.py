@@ -134,18 +134,19 @@ def recompression(side: Contender) -> Figures:
     return paced(side, side.topic(3, "recompressed", "compression.type=gzip"), Load(3, 2048, connections=6, codec="lz4"))
 
 
-def other_program(side: Contender) -> Figures:
-    """It writes and flushes 500 MB at a time on the brokers' disk."""
-    def write() -> Figures:
-        end, block = time.monotonic() + side.plan.row_seconds, os.urandom(1_000_000)
-        while time.monotonic() < end:
-            with TemporaryFile(dir=WORK) as file:
-                file.writelines([block] * 500)
-                os.fsync(file.fileno())
-                time.sleep(3)
-        return {}
+def write_and_flush(side: Contender) -> Figures:
+    """Writes and flushes 500 MB at a time on the brokers' disk."""
+    end, block = time.monotonic() + side.plan.row_seconds, os.urandom(1_000_000)
+    while time.monotonic() < end:
+        with TemporaryFile(dir=side.cluster.volume or WORK) as file:
+            file.writelines([block] * 500)
+            os.fsync(file.fileno())
+            time.sleep(3)
+    return {}
 
-    return undisturbed(side) | bystander_latency(side, write)
+
+def other_program(side: Contender) -> Figures:
+    return undisturbed(side) | bystander_latency(side, lambda: write_and_flush(side))
 
 
 def fill_for_copy(side: Contender, topic: str) -> None:

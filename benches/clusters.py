@@ -41,6 +41,8 @@ class Cluster(Ensemble):
         self.namespaced, self.tls, self.topic_numbers = namespaced, set(TLS) <= set(options), count()
         # A command prefix for every broker.
         self.wrapper: list[str] = []
+        # A mount point for the brokers' directories, which are then named by node id. The brokers' output is written beside it.
+        self.volume: Path | None = None
 
     def broker(self, number: int) -> Any:
         raise NotImplementedError
@@ -50,6 +52,8 @@ class Cluster(Ensemble):
         if self.namespaced:
             host = NAMESPACE_HOSTS[number - 1]
             member.place(host, network.launcher(host))
+        if self.volume:
+            member.dir, member.log = self.volume / str(number), self.volume.with_name(f"{number}.log")
         member.launcher += self.wrapper
         return member
 
@@ -166,12 +170,15 @@ class KafkaMember(Member, Kafka):
         return ",".join(f"{member.number}@{member.host}:{member.controller}" for member in self.others)
 
     def format(self, properties: Path) -> None:
-        """Copies the formatted directory, and gives it this node's ids."""
+        """Copies the formatted directory, and gives each log directory this node's id and one of its own."""
         super().format(properties)
-        own = {"node.id": self.number, "directory.id": base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")}
-        path = self.dir / "data" / "meta.properties"
-        lines = [line for line in path.read_text().splitlines() if line.split("=")[0] not in own]
-        path.write_text("\n".join([*lines, *(f"{key}={value}" for key, value in own.items())]) + "\n")
+        lines = (self.dir / "data" / "meta.properties").read_text().splitlines()
+        shared = [line for line in lines if not line.startswith(("node.id=", "directory.id="))]
+        *_, log_dirs = (line for line in properties.read_text().splitlines() if line.startswith("log.dirs="))
+        for log_dir in map(Path, log_dirs.removeprefix("log.dirs=").split(",")):
+            own = [f"node.id={self.number}", "directory.id=" + base64.urlsafe_b64encode(uuid.uuid4().bytes).decode().rstrip("=")]
+            log_dir.mkdir(exist_ok=True)
+            (log_dir / "meta.properties").write_text("\n".join([*shared, *own]) + "\n")
 
 
 class KafkaCluster(Cluster):

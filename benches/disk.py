@@ -27,7 +27,8 @@ def settle(limit_s: float = 3) -> None:
         counters = device_stat(WORK)
         return int(counters[6]) + int(counters[13])
 
-    run("sync", "--file-system", WORK)
+    # The brokers may be on loop devices, whose images are in WORK.
+    os.sync()
     deadline = time.monotonic() + limit_s
     while time.monotonic() < deadline:
         before = sectors()

@@ -10,12 +10,14 @@ from tempfile import TemporaryDirectory
 from unittest.mock import Mock, patch
 
 import versus
+import volumes
+from clusters import KafkaMember
 from fetch import Failed
 from generator import Contender, until_warm
 from latency_plot import read_series
 from runner import Benchmark, Session, Step, execute, execute_sessions, select
 from write_path_report import DISK, goals_table, key, marks, summary
-from write_path_work import MANY, RISING, at_half_rate
+from write_path_work import HEADLINE, MANY, RISING, UNSATURATED, at_half_rate
 
 
 class Benches(unittest.TestCase):
@@ -113,3 +115,66 @@ class Benches(unittest.TestCase):
         Contender.warm_up_jvm(side)
         side.warm_up_pass.side_effect = Failed
         self.assertRaises(Failed, Contender.warm_up_jvm, side)
+
+    def test_unsaturated_row_is_published(self):
+        self.assertIn(UNSATURATED, HEADLINE[1])
+        self.assertEqual(UNSATURATED.work.connections * 1000 / UNSATURATED.work.every_ms, 600)
+
+    def test_contender_of_another_mode_is_rejected(self):
+        for mode, name in (("--volumes", "floor"), ("--write-path", "kafka-2")):
+            with patch("sys.argv", ["versus.py", mode, "--contenders", name, "--list"]), self.assertRaises(SystemExit) as raised:
+                versus.main()
+            self.assertEqual(raised.exception.code, 2)
+
+    def test_volume_rounds_alternate_and_kafka_starts_once(self):
+        sessions = volumes.sessions(Namespace(contenders=["dohle", "kafka", "dohle-2"], rounds=2), ["a"])
+        self.assertEqual([[(step.side, step.number) for step in session.steps] for session in sessions],
+                         [[("dohle", 0)], [("dohle-2", 0)], [("kafka", 0), ("kafka", 1)], [("dohle-2", 1)], [("dohle", 1)]])
+
+    def test_volume_is_released_after_any_failure(self):
+        for failing, released in (("mkfs.xfs", ["losetup"]), ("mount", ["losetup"]), ("row", ["umount", "losetup"])):
+            commands = []
+
+            def run(program, *_, commands=commands, failing=failing):
+                commands.append(program)
+                if program == failing:
+                    raise Failed
+                return "device"
+
+            with patch("volumes.run", run), self.assertRaises(Failed), volumes.new_volume(self.directory / failing):
+                run("row")
+            self.assertEqual(commands[commands.index(failing) + 1:], released)
+
+    def test_limits_are_removed_after_a_failure(self):
+        def values():
+            return {file.name.removeprefix("blkio.throttle."): file.read_text() for file in self.directory.rglob("*") if file.is_file()}
+
+        (self.directory / "7:1").mkdir()
+        volume, plan = Mock(stat=lambda: Mock(st_dev=0x701)), Namespace(volume_mib=1, volume_iops=30)
+        self.enterContext(patch.multiple(volumes, THROTTLE=self.directory, DIRTY_LIMITS=self.directory))
+        with volumes.limited(volume, plan, is_saturated=False):
+            self.assertEqual(values(), {"write_bps_device": "7:1 1048576", "write_iops_device": "7:1 30"})
+        with self.assertRaises(Failed), volumes.limited(volume, plan, is_saturated=True):
+            self.assertEqual(values()["strict_limit"], "1")
+            raise Failed
+        self.assertLessEqual({"write_bps_device": "7:1 0", "write_iops_device": "7:1 0", "max_ratio": "100", "strict_limit": "0"}.items(),
+                             values().items())
+
+    def test_each_log_directory_of_kafka_has_its_own_id(self):
+        member, properties, log_dirs = Mock(KafkaMember, dir=self.directory, number=2), self.directory / "p", ["data", "second/data"]
+        for name in ("data", "second"):
+            (self.directory / name).mkdir()
+        (self.directory / "data/meta.properties").write_text("cluster.id=c\nnode.id=1\ndirectory.id=d\n")
+        options = volumes.second_volume_options("kafka", self.directory / "data", [self.directory / "second"])
+        properties.write_text("\n".join(["log.dirs=overridden", *options]))
+        with patch("brokers.Kafka.format"):
+            KafkaMember.format(member, properties)
+        first, second = (set((self.directory / name / "meta.properties").read_text().split()) for name in log_dirs)
+        self.assertEqual((first & second, len(first ^ second)), ({"cluster.id=c", "node.id=2"}, 2))
+
+    def test_missing_journal_fails_the_row(self):
+        self.assertRaises(Failed, volumes.grow_journal, Mock(), self.directory)
+
+    def test_volume_table_has_only_measured_rows(self):
+        text = volumes.table({"events, lz4": {"kafka-2": {"MB/s": [700], "compiler %": [5]}, "dohle": {"MB/s": [200], "disk B/B": [0.6]}}})
+        self.assertIn("| 1 | dohle | 200; 0.6 |\n| 2 | Kafka, two log directories | 700† |\n", text)

@@ -25,6 +25,7 @@ import scaling
 import slow_replicas
 import tables
 import tiered_work
+import volumes
 import work
 import write_path
 import zones
@@ -35,7 +36,7 @@ from fetch import prepare_brokers, prepare_ensembles, prepare_tiered
 from rounds import Suite, argument_parser
 from runner import execute
 
-MODES = {"tables": tables, "zones": zones, "write_path": write_path, "slow_replicas": slow_replicas}
+MODES = {"tables": tables, "zones": zones, "write_path": write_path, "slow_replicas": slow_replicas, "volumes": volumes}
 COMMON_OPTIONS = ("this", "rounds", "result", "resume", "redo", "report")
 SELECTION_OPTIONS = ("quick", "only", "set", "list")
 SUITE_OPTIONS = ("against", "delay_ms", "rates", "step_seconds", "partitions", "records", "warm_up_limit")

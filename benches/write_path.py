@@ -31,8 +31,9 @@ def add_arguments(parser: ArgumentParser) -> None:
     add("--write-path", action="store_true", help="run the write path's benchmarks instead of the others")
     add("--brokers", nargs="+", type=int, choices=[1, 3], default=[1, 3], help="cluster sizes (default: 1 3)")
     add("--headline", action="store_true", help="only the rows that benches/README.md shows")
-    add("--contenders", nargs="+", choices=list(TITLES),
-        help=f"floor is the bare disk, relaxed is dohle without durability, and flushing is Kafka with {FLUSH_EACH} (default: all)")
+    add("--contenders", nargs="+", metavar="NAME",
+        help=f"dohle, kafka, floor (the bare disk), relaxed (dohle without durability), flushing (Kafka with {FLUSH_EACH}) "
+             "or old (default: all)")
     add("--disturbed", nargs="+", choices=["dohle", "relaxed", "kafka", "old"], default=["dohle", "old"],
         help="the contenders that also run the bystander and kill -9 rows (default: dohle old)")
     add("--old", metavar="BINARY", help="an older dohle binary, for the contender old")
@@ -46,9 +47,11 @@ def add_arguments(parser: ArgumentParser) -> None:
     add("--kafka-set", action="append", default=[], metavar="KEY=VALUE", help="an additional broker option for Kafka")
 
 
-def check_arguments(parser: ArgumentParser, plan: Namespace) -> None:
+def check_arguments(parser: ArgumentParser, plan: Namespace, contenders: list[str]) -> None:
     """Also completes the defaults."""
-    plan.contenders = [name for name in TITLES if (name in plan.contenders if plan.contenders else name != "old" or plan.old)]
+    if unknown := [name for name in plan.contenders or [] if name not in contenders]:
+        parser.error(f"unknown contender {unknown[0]}; choose from {', '.join(contenders)}")
+    plan.contenders = [name for name in contenders if (name in plan.contenders if plan.contenders else name != "old" or plan.old)]
     if ("old" in plan.contenders) != bool(plan.old):
         parser.error("--old and the contender old need each other")
     if plan.quick:
@@ -75,19 +78,20 @@ def prepare(plan: Namespace, names: set[str]) -> list[str]:
     return versions
 
 
-@contextmanager
-def started(name: str, size: int, plan: Namespace) -> Iterator[Contender]:
+def new_cluster(name: str, size: int, plan: Namespace) -> Cluster:
     # The generator does not follow leader changes.
     options = [*secured.TLS, "auto.leader.rebalance.enable=false", f"min.insync.replicas={min(size, 2)}"]
-    cluster: Cluster
     if name in KAFKAS:
         # The controllers share the saturated disk and cores. A late heartbeat must not fence a broker.
-        cluster = TunedKafkaCluster([*options, "broker.session.timeout.ms=60000", *plan.kafka_set], size)
-    else:
-        own = {"dohle": plan.set, "relaxed": [*plan.set, *PAGE_CACHE], "old": []}[name]
-        binary = Path(plan.old).resolve() if name == "old" else fetch.binary_of(plan)
-        cluster = DohleCluster([*options, "auto.rebalance.enable=false", *own], size, binary=binary)
-    with cluster:
+        return TunedKafkaCluster([*options, "broker.session.timeout.ms=60000", *plan.kafka_set], size)
+    own = {"dohle": plan.set, "relaxed": [*plan.set, *PAGE_CACHE], "old": []}[name]
+    binary = Path(plan.old).resolve() if name == "old" else fetch.binary_of(plan)
+    return DohleCluster([*options, "auto.rebalance.enable=false", *own], size, binary=binary)
+
+
+@contextmanager
+def started(name: str, size: int, plan: Namespace) -> Iterator[Contender]:
+    with new_cluster(name, size, plan) as cluster:
         side = Contender(cluster, plan)
         if cluster.has_jit:
             side.warm_up_jvm()
@@ -151,7 +155,7 @@ def sessions(plan: Namespace, rows: dict[int, list[Row]], results: Results) -> I
 
 
 def benchmark(parser: ArgumentParser, plan: Namespace) -> Benchmark:
-    check_arguments(parser, plan)
+    check_arguments(parser, plan, list(TITLES))
     names = select([row.name for row in ROWS], plan)
     rows = {size: [row for row in ROWS if row.name in names and size >= row.min_brokers and (not plan.headline or row in HEADLINE[size])]
             for size in plan.brokers}

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from clusters import WARM_PERCENT
 from results import Results, Values, cell, markdown, meets, present, ratios
-from write_path_work import DELIVERY, EVENTS, FEW, FEW_WIDE, LARGE, MANY, MANY_WIDE, REQUESTS, ROWS, Row
+from write_path_work import DELIVERY, EVENTS, FEW, FEW_WIDE, LARGE, MANY, MANY_WIDE, REQUESTS, ROWS, UNSATURATED, Row
 
 # The figures of one row, by contender.
 Sides = dict[str, dict[str, Values]]
@@ -27,6 +27,7 @@ SHARE_OF_LIMIT = {MANY: 0.9, MANY_WIDE: 0.8, FEW: 0.7, FEW_WIDE: 0.55}
 # Fixed in advance, so that the summary shows losses as well as wins.
 SUMMARY = [
     *((1, row, "MB/s", f"JSON events, {codec}, read twice") for codec, row in EVENTS.items()),
+    *((1, UNSATURATED, f"delivery {rank} ms", "600 small requests/s, from producer to consumer") for rank in ("p50", "p99")),
     (1, DELIVERY, "delivery p99 ms", "5,000 small requests/s, from producer to consumer"),
     (1, REQUESTS, "requests/s", "single 1 KiB records"), (1, MANY, "MB/s", "16 KiB batches, 96 partitions, 48 producers"),
     (1, MANY_WIDE, "MB/s", "16 KiB batches, 960 partitions, 48 producers"), (1, LARGE, "MB/s", "256 KiB batches"),

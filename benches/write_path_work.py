@@ -176,6 +176,8 @@ LARGE = Row("256 KiB × 12", "bytes", Load(12, 256))
 EVENTS = {codec: Row(f"events, {codec}", "bytes", events(codec)) for codec in ("lz4", "zstd", "snappy", "gzip")}
 READ_REQUESTS = Row("1 KiB with two readers", "requests", Load(96, 1, connections=96, pipelined=1, readers=2))
 DELIVERY = Row("5,000 small requests/s with two readers", "delivery", Load(48, 4, connections=48, every_ms=9.6, codec="lz4", readers=2))
+# At 5,000 requests/s, two cores are nearly saturated, and latency mostly measures the queues.
+UNSATURATED = Row("600 small requests/s with two readers", "delivery", Load(48, 4, connections=48, every_ms=80, codec="lz4", readers=2))
 HALF = Row("half of the highest rate", "half", MANY.work)
 HALF_EVENTS = Row("events at half of Kafka's highest rate", "delivery", EVENTS["lz4"].work)
 RISING = Row("events at rising rates", "rates", lambda side: rising_rates(events("lz4"), side))
@@ -186,7 +188,7 @@ OTHER_PROGRAM = Row("bystander of another program's writes", "bystander", bystan
 FIRST_WRITES = Row("bystander of first writes to 3,000 partitions", "bystander", bystanders.first_writes)
 # Small requests come first, because they warm up a JVM for the other rows.
 ROWS = [
-    REQUESTS, READ_REQUESTS, DELIVERY, *EVENTS.values(), MANY, FEW, MANY_WIDE, FEW_WIDE, LARGE,
+    REQUESTS, READ_REQUESTS, DELIVERY, UNSATURATED, *EVENTS.values(), MANY, FEW, MANY_WIDE, FEW_WIDE, LARGE,
     Row("256 KiB × 1", "bytes", Load(1, 256)),
     HALF, HALF_EVENTS, RISING,
     Row("a fixed 20 MB/s", "paced", Load(96, 16, batches=2, every_ms=10)),
@@ -208,4 +210,4 @@ ROWS = [
     FIRST_WRITES,
 ]
 # By number of brokers.
-HEADLINE = {1: [REQUESTS, DELIVERY, *EVENTS.values(), MANY, MANY_WIDE, LARGE, OTHER_PROGRAM], 3: [EVENTS["lz4"], RISING]}
+HEADLINE = {1: [REQUESTS, DELIVERY, UNSATURATED, *EVENTS.values(), MANY, MANY_WIDE, LARGE, OTHER_PROGRAM], 3: [EVENTS["lz4"], RISING]}
