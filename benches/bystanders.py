@@ -141,7 +141,7 @@ def write_and_flush(side: Contender) -> Figures:
         with TemporaryFile(dir=side.cluster.volume or WORK) as file:
             file.writelines([block] * 500)
             os.fsync(file.fileno())
-            time.sleep(3)
+            time.sleep(min(3, max(end - time.monotonic(), 0)))
     return {}
 
 

@@ -193,7 +193,11 @@ class KafkaCluster(Cluster):
 
 
 class TunedKafkaCluster(KafkaCluster):
-    """Kafka as an operator would configure it for throughput. The cluster's options take precedence."""
+    """Kafka as an operator would configure it for throughput. The cluster's options take precedence.
+
+    It has its start script's G1 settings, a pretouched 2 GiB heap with 16 MiB regions, socket buffers sized by the kernel, and one replica
+    fetcher per core.
+    """
 
     io_threads = max(8, os.cpu_count() or 1)
 

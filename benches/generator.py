@@ -1,4 +1,8 @@
-"""Runs the load generator against a cluster, warms up Kafka, and keeps the topics within the disk budget."""
+"""Runs the load generator against a cluster, warms up Kafka, and keeps the topics within the disk budget.
+
+Kafka first receives small requests until it is warm. Each row then repeats, and the first warm attempt counts.
+As root, the script shortens the warm-up by raising the compiler threads' priority, except at fixed rates.
+"""
 
 import itertools
 import json

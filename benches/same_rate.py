@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Compares the CPU time of two dohle binaries at equal rates. Both run at once, so the machine's variation affects them equally."""
+"""Compares the CPU time of two dohle binaries at equal rates. Both run at once, so the machine's variation affects them equally.
+
+Each row lasts for 10 s or 1 GiB.
+"""
 
 import json
 import sys

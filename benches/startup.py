@@ -1,5 +1,9 @@
 #!/usr/bin/env python3
-"""Measures test clusters beside Apache Kafka: the time to a group's first record, and memory and disk space. Needs confluent-kafka."""
+"""Measures test clusters beside Apache Kafka: the time to a group's first record, and memory and disk space. Needs confluent-kafka.
+
+Times count from the start of the process, and that of the first record includes 0.1 s of librdkafka's own waiting.
+Kafka gets dohle's test defaults and a formatted directory. Memory is the proportional set size.
+"""
 
 import argparse
 import importlib

@@ -2,6 +2,9 @@
 """dohle against Apache Kafka, and its ensemble against Apache ZooKeeper, row by row, in alternation.
 
 Fetches and builds its dependencies into target/bench, prints the tables, and saves them there. benches/README.md has the method.
+
+`runner.py` has the main loop, `clusters.py` starts clusters, and `generator.py` drives the load generator in `clients/franz-go`.
+To add a benchmark, extend a `rows` function, or `ROWS` in `write_path_work.py`. `python3 -m unittest discover -s benches` tests the scripts.
 """
 
 import signal
@@ -40,6 +43,12 @@ MODES = {"tables": tables, "zones": zones, "write_path": write_path, "slow_repli
 COMMON_OPTIONS = ("this", "rounds", "result", "resume", "redo", "report")
 SELECTION_OPTIONS = ("quick", "only", "set", "list")
 SUITE_OPTIONS = ("against", "delay_ms", "rates", "step_seconds", "partitions", "records", "warm_up_limit")
+EPILOG = """After each row, the script saves result.md and result.json in target/bench. A failed row is listed and makes the exit status 1,
+but the run continues. A row is marked with † if Kafka was not warm, and with ‡ if it ended within 10 s, as when it reaches --disk-gb.
+"The disk's longest ms" is its slowest bare flush, measured directly before each row with a fixed rate of deliveries.
+Of the default suites, only "3 replicas" checks that Kafka is warm. Elsewhere, Kafka may be several times slower than a warm one.
+Their single-broker rows mostly run dohle with log.durable.acks=false, unless the name says "durable".
+"""
 
 
 def selected_mode(parser, options):
@@ -81,6 +90,7 @@ def main():
     for ending in (signal.SIGINT, signal.SIGTERM):
         signal.signal(ending, lambda number, _: sys.exit(128 + number))
     parser = argument_parser(__doc__.splitlines()[0])
+    parser.epilog = EPILOG
     for module in (replication_work, *MODES.values()):
         module.add_arguments(parser)
     parser.add_argument("--published", action="store_true", help="measure the tables of benches/README.md")

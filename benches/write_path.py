@@ -1,4 +1,7 @@
-"""The options and sessions of `versus.py --write-path`. Both variants of Kafka share their processes, and so their warm-up."""
+"""The options and sessions of `versus.py --write-path`. Both variants of Kafka share their processes, and so their warm-up.
+
+Both systems run without automatic rebalancing, and with `min.insync.replicas=2` on three brokers. Kafka's broker session timeout is 60 s.
+"""
 
 import shutil
 import sys

@@ -1,4 +1,19 @@
-"""The workloads of `versus.py --write-path`."""
+"""The workloads of `versus.py --write-path`.
+
+* Events: twelve connections each have five requests in flight, with eight batches of 64 keyed JSON events of 240 bytes, for 48 partitions.
+  A third each are framed as Java, librdkafka and Go clients frame them. Every record is fetched twice, as by two consumer groups whose
+  members have 16 partitions and commit no offsets.
+* Rising rates: the same events with lz4, for a third of `--row-seconds` at each rate. A rate is sustained if one of two attempts reaches
+  95% of it. The plot has the rates that most rounds sustained.
+* Small requests: 48 connections send four such events per request at a fixed rate, and every record is fetched twice.
+* 1 KiB: 96 connections each send one record at a time, rotating over 96 partitions.
+* 16 KiB × 96 or 960: each connection has five requests in flight, with eight batches of 16 KiB, for that many partitions.
+  The published rows have 48 connections.
+* 256 KiB × 12: six connections each have five requests of one batch in flight.
+
+A row has new topics, and starts without dirty pages after half a second of load. The script deletes the topics between rows, and waits
+until the disk is idle. A row fails on any error, or if the end offsets or the readers disagree with the acknowledged records.
+"""
 
 import base64
 import os

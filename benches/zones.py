@@ -1,4 +1,9 @@
-"""The workloads and goals of `versus.py --zones`."""
+"""The workloads and goals of `versus.py --zones`. Each zone is a network namespace. The published rows last 2 s, or 5 s with the bucket.
+
+Costs use AWS list prices, whose GB is a GiB: 2 cents per GB between zones, $5 per million PUTs and $0.40 per million GETs.
+Seven days of storage are calculated. Direct pays 7.89 cents for three gp3 disks that are 70% full. The others assume tiered storage:
+0.19 cents for four hours on such disks, 0.53 for S3 and 0.07 for requests.
+"""
 
 import os
 from argparse import ArgumentParser, Namespace

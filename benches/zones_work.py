@@ -30,7 +30,7 @@ DIRECT, FOLLOWERS, BUCKET = "direct", "follower fetching", "bucket"
 MIB, GB = 1 << 20, 1 << 30
 CROSSING_CENTS_PER_GB = 2
 REQUEST_CENTS = {"put": 500 / 1e6, "list": 500 / 1e6, "get": 40 / 1e6, "delete": 0.0}
-# Calculated in benches/README.md, not measured.
+# Not measured. The docstring of zones.py has the calculation.
 LOCAL_STORAGE_CENTS_PER_GB, TIERED_STORAGE_CENTS_PER_GB = 7.89, 0.79
 
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Compares @DohleTest with @EmbeddedKafka: runs one Spring Boot test in new JVMs, and prints the median seconds since the JVM's start.
-# dohle's times include the extraction of the binary from its compressed jar.
+# The times include Spring's own startup, and for dohle the extraction of the binary from its compressed jar. Both brokers start groups without delay.
 #
 #   benches/junit/run.sh BINARY [ROUNDS]      needs a JDK and Maven; the default is 5 rounds
 set -euo pipefail
