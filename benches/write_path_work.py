@@ -1,4 +1,19 @@
-"""The workloads of `versus.py --write-path`."""
+"""The workloads of `versus.py --write-path`.
+
+* Events: twelve connections each have five requests in flight, with eight batches of 64 keyed JSON events of 240 bytes, for 48 partitions.
+  A third each are framed as Java, librdkafka and Go clients frame them. Every record is fetched twice, as by two consumer groups whose
+  members have 16 partitions and commit no offsets.
+* Rising rates: the same events with lz4, for a third of `--row-seconds` at each rate. A rate is sustained if one of two attempts reaches
+  95% of it. The plot has the rates that most rounds sustained.
+* Small requests: 48 connections send four such events per request at a fixed rate, and every record is fetched twice.
+* 1 KiB: 96 connections each send one record at a time, rotating over 96 partitions.
+* 16 KiB × 96 or 960: each connection has five requests in flight, with eight batches of 16 KiB, for that many partitions.
+  The published rows have 48 connections.
+* 256 KiB × 12: six connections each have five requests of one batch in flight.
+
+A row has new topics, and starts without dirty pages after half a second of load. The script deletes the topics between rows, and waits
+until the disk is idle. A row fails on any error, or if the end offsets or the readers disagree with the acknowledged records.
+"""
 
 import base64
 import os
@@ -176,6 +191,8 @@ LARGE = Row("256 KiB × 12", "bytes", Load(12, 256))
 EVENTS = {codec: Row(f"events, {codec}", "bytes", events(codec)) for codec in ("lz4", "zstd", "snappy", "gzip")}
 READ_REQUESTS = Row("1 KiB with two readers", "requests", Load(96, 1, connections=96, pipelined=1, readers=2))
 DELIVERY = Row("5,000 small requests/s with two readers", "delivery", Load(48, 4, connections=48, every_ms=9.6, codec="lz4", readers=2))
+# At 5,000 requests/s, two cores are nearly saturated, and latency mostly measures the queues.
+UNSATURATED = Row("600 small requests/s with two readers", "delivery", Load(48, 4, connections=48, every_ms=80, codec="lz4", readers=2))
 HALF = Row("half of the highest rate", "half", MANY.work)
 HALF_EVENTS = Row("events at half of Kafka's highest rate", "delivery", EVENTS["lz4"].work)
 RISING = Row("events at rising rates", "rates", lambda side: rising_rates(events("lz4"), side))
@@ -186,7 +203,7 @@ OTHER_PROGRAM = Row("bystander of another program's writes", "bystander", bystan
 FIRST_WRITES = Row("bystander of first writes to 3,000 partitions", "bystander", bystanders.first_writes)
 # Small requests come first, because they warm up a JVM for the other rows.
 ROWS = [
-    REQUESTS, READ_REQUESTS, DELIVERY, *EVENTS.values(), MANY, FEW, MANY_WIDE, FEW_WIDE, LARGE,
+    REQUESTS, READ_REQUESTS, DELIVERY, UNSATURATED, *EVENTS.values(), MANY, FEW, MANY_WIDE, FEW_WIDE, LARGE,
     Row("256 KiB × 1", "bytes", Load(1, 256)),
     HALF, HALF_EVENTS, RISING,
     Row("a fixed 20 MB/s", "paced", Load(96, 16, batches=2, every_ms=10)),
@@ -208,4 +225,4 @@ ROWS = [
     FIRST_WRITES,
 ]
 # By number of brokers.
-HEADLINE = {1: [REQUESTS, DELIVERY, *EVENTS.values(), MANY, MANY_WIDE, LARGE, OTHER_PROGRAM], 3: [EVENTS["lz4"], RISING]}
+HEADLINE = {1: [REQUESTS, DELIVERY, UNSATURATED, *EVENTS.values(), MANY, MANY_WIDE, LARGE, OTHER_PROGRAM], 3: [EVENTS["lz4"], RISING]}
