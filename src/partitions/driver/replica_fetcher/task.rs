@@ -260,6 +260,10 @@ impl Task {
 
     /// Must not run while a fetch is in progress, because that fetch's records would be appended after a gap.
     async fn recopy(&mut self) {
+        // The repair asks again for the logs that must wait.
+        let damage = self.leader_damage().await;
+        self.to_recopy
+            .retain(|log| truncation::may_recopy(damage.as_deref(), log));
         let (logs, partitions) = (
             std::mem::take(&mut self.to_recopy),
             Arc::clone(&self.parts.partitions),

@@ -13,7 +13,9 @@ use crate::partition::Partition;
 use crate::partition::following::FollowError;
 use crate::remote_log::{EARLIER_BATCHES_TAG, PRODUCERS_TAG};
 use crate::storage::checkpoints::Beginning;
+use crate::storage::repair_guard::{damage_in, damage_request, is_intact};
 use dohle_base::types::{LeaderEpoch, Offset, TopicPartition};
+use dohle_explain::damage::DamagedReplica;
 use dohle_host::task::spawn_blocking;
 use dohle_host::{monotonic_clock, wall_clock};
 use dohle_partition_logic::diverging::LeadersEpoch;
@@ -26,6 +28,11 @@ const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 /// Where logs restart, and the leader's producer state for those with a remote tier.
 type RestartPoints = (Vec<Beginning>, HashMap<FollowedPartition, Bytes>);
+
+/// A follower may have the only intact copy of the leader's damaged records, and could not fetch them again.
+pub(super) fn may_recopy(leader_damage: Option<&[DamagedReplica]>, partition: &Partition) -> bool {
+    leader_damage.is_some_and(|damaged| is_intact(damaged, partition))
+}
 
 impl Task {
     /// Restarts empty logs at the first batch of the response, and appends it.
@@ -98,8 +105,23 @@ impl Task {
         self.advance_or_back_off(cut.await.unwrap_or_default());
     }
 
+    /// The leader's damaged replicas, or `None` if it does not respond.
+    pub(super) async fn leader_damage(&mut self) -> Option<Vec<DamagedReplica>> {
+        let (mut connection, request) = (self.connection.take()?, damage_request());
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, connection.call(&request)).await;
+        let response = response.ok()?.ok()?;
+        self.connection = Some(connection);
+        Some(damage_in(&response).unwrap_or_default())
+    }
+
     /// See `Partition::discard_old_copy`.
-    pub(super) async fn discard_old_copies(&mut self, copies: Vec<Beginning>) {
+    pub(super) async fn discard_old_copies(&mut self, mut copies: Vec<Beginning>) {
+        let damage = self.leader_damage().await;
+        let must_wait = |copy: &mut Beginning| !may_recopy(damage.as_deref(), &copy.partition);
+        for Beginning { partition, .. } in copies.extract_if(.., must_wait) {
+            let key = (partition.topic_id, partition.index);
+            self.fetcher.refused(key, monotonic_clock());
+        }
         let partitions = Arc::clone(&self.parts.partitions);
         let discarded = spawn_blocking(move || {
             let (mut positions, mut logs) = (Vec::new(), Vec::new());

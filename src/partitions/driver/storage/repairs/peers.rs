@@ -15,11 +15,11 @@ use super::backup::Backup;
 use super::remote_tier::{self, REMOTE_TIER};
 use crate::Replicas;
 use crate::partition::Partition;
+use crate::storage::repair_guard;
 use crate::storage::repair_signals::SUSPECTED_GAP;
 use dohle_base::cold::ColdSort;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset};
-use dohle_explain::damage::DamagedReplica;
 use dohle_log::integrity::{ReplicaAnswer, ReplicaSource};
 use dohle_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ReplicaState};
 use dohle_protocol::messages::fetch_response::PartitionData;
@@ -133,10 +133,7 @@ impl ReplicaSource for Peers<'_> {
             return Some(false);
         }
         let damaged = self.runtime.block_on(self.replicas.damage_on(replica))?;
-        let (topic, index) = (&*self.partition.topic, self.partition.index.0);
-        let mut own =
-            (damaged.iter()).filter(|other| other.topic == topic && other.partition == index);
-        Some(!own.any(DamagedReplica::lacks_records))
+        Some(repair_guard::is_intact(&damaged, self.partition))
     }
 
     fn high_watermark(&self, replica: NodeId, log_start: Offset) -> Option<Offset> {
