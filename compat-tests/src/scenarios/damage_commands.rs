@@ -20,6 +20,11 @@ use crate::spoken::{self, settled};
 
 const NO_SCRUBBER: &str = "log.scrub.max.bytes.per.second=0";
 const RECORDS: usize = 60;
+const COMPACTED: &[(&str, &str)] = &[
+    ("internal.segment.bytes", "1024"),
+    ("cleanup.policy", "compact"),
+    ("min.cleanable.dirty.ratio", "0"),
+];
 
 pub fn listed() -> Vec<Test> {
     let mut rollback = Test::new("damage::rollback_and_second_upgrade", |_| rollback()).ours_only();
@@ -39,6 +44,10 @@ pub fn listed() -> Vec<Test> {
         .ours_only(),
         Test::new("damage::two_compacted_logs_are_replaced_at_once", |_| {
             compacted()
+        })
+        .ours_only(),
+        Test::new("damage::skip_keeps_what_a_lagging_replica_has", |_| {
+            skip_with_lagging_replica()
         })
         .ours_only(),
         rollback,
@@ -172,32 +181,85 @@ fn running() -> Result<()> {
     Ok(())
 }
 
+fn write_keyed(address: &str, key: &str, value: &str) -> Result<()> {
+    let batch = json!({"records": [{"key": key, "value": value, "timestamp": "now"}]});
+    let topics = json!([{"name": "t", "partition_data": [{"records": batch}]}]);
+    let request = json!({"acks": -1, "timeout_ms": 30_000, "topic_data": topics});
+    settled(address, "Produce", 9, &request).map(drop)
+}
+
+fn wait_until_cleaned(cluster: &Cluster, node: u16) -> Result<()> {
+    let first = folder(cluster, node, "t").join("00000000000000000000.log");
+    wait::soon("the log is cleaned", || {
+        let bytes = fs::read(&first);
+        Ok(bytes.is_ok_and(|bytes| !String::from_utf8_lossy(&bytes).contains("superseded")))
+    })
+}
+
+/// The in-sync replicas of a cleaned log have two damaged records. The third replica has the first one, and cannot fetch past the second.
+fn skip_with_lagging_replica() -> Result<()> {
+    let cluster = Cluster::start(3, &[NO_SCRUBBER, "log.cleaner.backoff.ms=100"])?;
+    cluster.wait_until_whole()?;
+    let (address, mut values) = (cluster.address(1), spoken::values("t", RECORDS));
+    spoken::create(&address, "t", &[1, 2, 3], COMPACTED)?;
+    spoken::end(&address, "t")?;
+    write_keyed(&address, "t-0", "superseded")?;
+    for value in &values {
+        if value == "t-20" {
+            (1..=3).try_for_each(|node| wait_until_cleaned(&cluster, node))?;
+            stop(&cluster, 3, Signal::TERM)?;
+        }
+        write_keyed(&address, value, value)?;
+    }
+    for node in [2, 1] {
+        stop(&cluster, node, Signal::TERM)?;
+        let folder = folder(&cluster, node, "t");
+        for text in ["t-3", "t-30"] {
+            flip_text(&folder, text)?;
+        }
+        // A checksum would allow a repair in place.
+        files(&folder, "manifest")
+            .iter()
+            .try_for_each(fs::remove_file)?;
+    }
+    cluster.restart_all()?;
+    cluster.wait_until_whole()?;
+    let skip = "skip --topic t --partition 0";
+    for node in [1, 2] {
+        wait::soon("the preview keeps only the first record", || {
+            log_command(&cluster, node, "verify --topic t")?;
+            let parts = ["Offsets 4-4 will not be skipped", "  31-31  in"];
+            let preview = log_command(&cluster, node, skip)?;
+            Ok(expect(preview, false, &parts).is_ok())
+        })?;
+    }
+    // Either broker may lead, and no number of skips may discard the first record.
+    wait::soon("both logs are repaired", || {
+        let mut are_intact = true;
+        for node in [1, 2] {
+            log_command(&cluster, node, &format!("{skip} --yes"))?;
+            are_intact &= log_command(&cluster, node, "verify --topic t")?.is_success;
+        }
+        Ok(are_intact)
+    })?;
+    spoken::shown(&address, "t", |shown| shown.in_sync == 3)?;
+    values.remove(30);
+    check_records(&cluster, "t", &values)
+}
+
 /// Two replicas of a cleaned log have damage that no checksum describes. They serve all records after the third has died.
 fn compacted() -> Result<()> {
     let cluster = Cluster::start(3, &[NO_SCRUBBER, "log.cleaner.backoff.ms=100"])?;
     cluster.wait_until_whole()?;
-    let options = [
-        ("internal.segment.bytes", "1024"),
-        ("cleanup.policy", "compact"),
-        ("min.cleanable.dirty.ratio", "0"),
-    ];
     let (address, values) = (cluster.address(3), spoken::values("t", RECORDS));
-    spoken::create(&address, "t", &[3, 1, 2], &options)?;
+    spoken::create(&address, "t", &[3, 1, 2], COMPACTED)?;
     spoken::end(&address, "t")?;
-    let mut records = vec![("t-0", "superseded")];
-    records.extend(values.iter().map(|value| (value.as_str(), value.as_str())));
-    for (key, value) in records {
-        let batch = json!({"records": [{"key": key, "value": value, "timestamp": "now"}]});
-        let topics = json!([{"name": "t", "partition_data": [{"records": batch}]}]);
-        let request = json!({"acks": -1, "timeout_ms": 30_000, "topic_data": topics});
-        settled(&address, "Produce", 9, &request)?;
+    write_keyed(&address, "t-0", "superseded")?;
+    for value in &values {
+        write_keyed(&address, value, value)?;
     }
     for node in 1..=3 {
-        let first = folder(&cluster, node, "t").join("00000000000000000000.log");
-        wait::soon("the log is cleaned", || {
-            let bytes = fs::read(&first);
-            Ok(bytes.is_ok_and(|bytes| !String::from_utf8_lossy(&bytes).contains("superseded")))
-        })?;
+        wait_until_cleaned(&cluster, node)?;
     }
     let inode = |node: u16| fs::metadata(folder(&cluster, node, "t")).map(|found| found.ino());
     let damaged = [(1, inode(1)?), (2, inode(2)?)];

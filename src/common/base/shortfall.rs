@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::types::NodeId;
+use crate::types::{NodeId, Offset};
 
 /// Why damage remains after a repair.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -18,6 +18,8 @@ pub struct Shortfall {
     pub lagging: BTreeSet<NodeId>,
     /// Like `intact`, but these replicas have damage at other offsets.
     pub damaged_elsewhere: BTreeSet<NodeId>,
+    /// The log is compacted, and another replica has records at these offsets. Lists at least one offset of each damaged range that has such records.
+    pub held: BTreeSet<Offset>,
 }
 
 impl Shortfall {
@@ -29,6 +31,7 @@ impl Shortfall {
         self.intact.extend(other.intact);
         self.lagging.extend(other.lagging);
         self.damaged_elsewhere.extend(other.damaged_elsewhere);
+        self.held.extend(other.held);
     }
 
     /// The replicas that may help a later attempt.

@@ -153,9 +153,18 @@ pub struct DamagedReplica {
     /// The log is compacted. These brokers have some of its damaged records, but their logs are damaged elsewhere.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub alternatives: Vec<i32>,
+    /// An offset of each damaged range in which a reachable replica has records. `None` from an earlier release, which rejects `keep_held`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held: Option<Vec<i64>>,
 }
 
 impl DamagedReplica {
+    /// Whether a reachable replica has records in this damaged range.
+    pub fn is_held(&self, range: OffsetRange) -> bool {
+        let mut held = self.held.iter().flatten();
+        held.any(|offset| (range.first..=range.last).contains(offset))
+    }
+
     pub fn lacks_records(&self) -> bool {
         self.files.iter().any(|file| file.offsets.is_some())
     }
@@ -180,13 +189,19 @@ impl DamagedReplica {
             RepairState::Waiting(sources) if sources == &[OBJECT_STORE] => format!(
                 "run `dohle check` with the configuration of broker {broker} to test the store; the repair resumes automatically"
             ),
+            RepairState::Waiting(_) if self.held.as_ref().is_some_and(|held| !held.is_empty()) => {
+                format!(
+                    "start or reconnect any unreachable broker. If an out-of-sync replica is stuck at the damage, run \
+                 `dohle log skip --topic {topic} --partition {partition}` on the leader, which keeps the records that this replica has"
+                )
+            }
             RepairState::Waiting(_) => {
                 "start or reconnect the unreachable brokers; the repair resumes automatically"
                     .to_owned()
             }
             RepairState::NoCopy if !self.alternatives.is_empty() => format!(
                 "restore the file from a backup, or choose one log: compacted logs cannot be merged, and the log is damaged at other offsets on {}. \
-                 Run `dohle log skip --topic {topic} --partition {partition}` on the broker whose log to keep. That discards the records at its damaged \
+                 Run `dohle log skip --topic {topic} --partition {partition} --offsets FIRST-LAST` on the broker whose log to keep. That discards the records at its damaged \
                  offsets on all replicas, which then copy its log. `dohle explain {topic}-{partition}` lists the offsets of each broker",
                 self.listed_alternatives()
             ),
@@ -298,6 +313,16 @@ pub struct Scope {
     pub partition: Option<i32>,
 }
 
+/// The query of a skip request.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SkipQuery {
+    pub topic: Option<String>,
+    pub partition: Option<i32>,
+    #[serde(default)]
+    pub keep_held: bool,
+}
+
 impl Scope {
     pub fn contains(&self, topic: &str, partition: i32) -> bool {
         self.topic.as_deref().is_none_or(|wanted| wanted == topic)
@@ -331,6 +356,7 @@ mod tests {
             state,
             files: vec![file],
             alternatives: Vec::new(),
+            held: None,
         }
     }
 

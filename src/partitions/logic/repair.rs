@@ -122,6 +122,12 @@ impl Repair {
         nodes.map(|node| node.0).filter(|id| *id >= 0).collect()
     }
 
+    /// See `Shortfall::held`.
+    pub fn held(&self) -> Vec<i64> {
+        let offsets = self.shortfall.iter().flat_map(|shortfall| &shortfall.held);
+        offsets.map(|offset| offset.0).collect()
+    }
+
     /// The status for operators. A log that is about to be fetched again from a better replica is reported as repairing, because it needs no `dohle
     /// log skip`.
     pub fn reported_status(&self) -> RepairStatus {
@@ -395,6 +401,22 @@ mod tests {
         let state = partition(1, &[1, 2]);
         let yields = [0, 3_000, 9_000].map(|at| repair.review(ME, &state, Tick(at)));
         assert_eq!(yields.map(|own| own.yield_leadership), [false, true, false]);
+    }
+
+    #[test]
+    fn held_offsets_cover_all_segments_and_outlast_an_incomplete_attempt() {
+        let held_at = |offset| Shortfall {
+            lagging: nodes(&[3]),
+            held: [Offset(offset)].into(),
+            ..Shortfall::default()
+        };
+        let mut shortfall = held_at(10);
+        shortfall.add(held_at(40));
+        let mut repair = after(shortfall);
+        repair.on_attempt_ended(Ok(None), Tick(1));
+        assert_eq!(repair.held(), [10, 40]);
+        repair.on_attempt_ended(Ok(Some(held_at(40))), Tick(2));
+        assert_eq!(repair.held(), [40]);
     }
 
     #[test]

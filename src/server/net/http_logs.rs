@@ -8,6 +8,8 @@
 //! | `POST /logs/skip/<first>-<last>/<commit or abort>?topic=&partition=` | the same, with an outcome for undecided transactions | the same |
 //! | `GET /logs/jobs/<id>` | the job's report | Describe on the cluster |
 //!
+//! With `keep_held=true`, a skip keeps the ranges in which a reachable replica has records.
+//!
 //! The gate checks Alter. Topics that the user may not describe are left out, as if they did not exist.
 
 use std::sync::Arc;
@@ -24,11 +26,11 @@ use crate::http_caller::Caller;
 use crate::http_gate::{Audience, Class};
 use crate::http_routes::Routes;
 use dohle_base::cold::ColdSort;
-use dohle_explain::damage::{OffsetRange, Scope};
+use dohle_explain::damage::{OffsetRange, Scope, SkipQuery};
 use dohle_host::task::spawn_blocking;
 use dohle_node::Node;
 use dohle_partition_driver::partition::Partition;
-use dohle_partition_driver::storage::repairs::jobs::{MAX_RUNNING_JOBS, Task};
+use dohle_partition_driver::storage::repairs::jobs::{MAX_RUNNING_JOBS, SkipRequest, Task};
 use dohle_partition_driver::storage::repairs::status::{damaged_ranges, damaged_replicas};
 use dohle_security::{Operation, ResourceType};
 
@@ -149,8 +151,14 @@ async fn verify(operator: Operator, Query(scope): Query<Scope>) -> Response {
 async fn skip(
     operator: Operator,
     Path(parts): Path<Vec<String>>,
-    Query(scope): Query<Scope>,
+    Query(query): Query<SkipQuery>,
 ) -> Response {
+    let SkipQuery {
+        topic,
+        partition,
+        keep_held,
+    } = query;
+    let scope = Scope { topic, partition };
     let (Some(Ok(offsets)), Ok(undecided), Some(_), Some(_)) = (
         parts.first().map(|offsets| offsets.parse::<OffsetRange>()),
         parts.get(1).map(|outcome| outcome.parse()).transpose(),
@@ -183,7 +191,12 @@ async fn skip(
             let message = format!("{scope} has no damaged range within offsets {offsets}");
             return error(StatusCode::CONFLICT, &message);
         }
-        operator.submit(Task::Skip(partition, offsets, undecided))
+        let request = SkipRequest {
+            offsets,
+            undecided,
+            keep_held,
+        };
+        operator.submit(Task::Skip(partition, request))
     })
     .await
 }

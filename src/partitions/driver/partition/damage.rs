@@ -67,6 +67,8 @@ pub struct DamageReport {
     pub status: RepairStatus,
     /// See `Repair::alternatives`.
     pub alternatives: Vec<i32>,
+    /// See `Shortfall::held`.
+    pub held: Vec<i64>,
 }
 
 /// What one repair attempt has achieved.
@@ -202,6 +204,7 @@ impl Partition {
             ranges: damage.ranges.clone(),
             status: damage.repair.reported_status(),
             alternatives: damage.repair.alternatives(),
+            held: damage.repair.held(),
         })
     }
 
@@ -523,7 +526,7 @@ impl Partition {
                 dohle_base::warn!(partition = %self, damage, "the batches of another replica do not fit into the damaged range");
             }
             RepairStatus::NoCopy if !alternatives.is_empty() => {
-                dohle_base::error!(partition = %self, damage, ?alternatives, "no replica of this compacted log is intact; run `dohle log skip` on the broker whose log to keep, which discards that log's damaged records; `dohle explain` lists them");
+                dohle_base::error!(partition = %self, damage, ?alternatives, "no replica of this compacted log is intact; run `dohle log skip --offsets` on the broker whose log to keep, which discards that log's damaged records; `dohle explain` lists them");
             }
             RepairStatus::Waiting(replicas) => {
                 let (store, replicas): (Vec<i32>, Vec<i32>) = replicas

@@ -525,7 +525,11 @@ impl Refill<'_> {
         }
         let is_whole = from.offset == start.offset && end.offset == block.end.offset;
         let state = BlockState::Damaged(block.checksum().filter(|_| is_whole));
-        let skip = self.plan.skip.as_ref().map(|plan| &plan.skip.offsets);
+        let mut held = self.replicas.shortfall.held.range(from.offset..);
+        let is_held = held.next().is_some_and(|at| *at < end.offset);
+        let skip = self.plan.skip.as_ref().map(|plan| &plan.skip);
+        let skip = skip.filter(|skip| !(skip.keep_held && is_held));
+        let skip = skip.map(|skip| &skip.offsets);
         let piece =
             match skip.is_some_and(|range| range.start <= from.offset && end.offset <= range.end) {
                 true => Piece::Skipped(from, Block { end, state }),

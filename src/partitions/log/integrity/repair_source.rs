@@ -159,6 +159,8 @@ impl Replicas<'_> {
                     _ if self.is_compacted && !is_own => {
                         has_existed = true;
                         self.note_other_compaction(replica);
+                        let held = Some(first_record(&records, wanted)).filter(|at| *at < end);
+                        self.shortfall.held.extend(held);
                     }
                     Some((batches, next)) => return Offer::Batches(batches, next),
                     None => mismatched.push(replica),
@@ -333,6 +335,17 @@ impl Replicas<'_> {
         }
         (next > wanted).then_some((batches, next))
     }
+}
+
+/// The lowest offset from `offset` on at which the replica that sent `records` may have a record. A skip leaves empty batches, which do not count.
+fn first_record(records: &[u8], mut offset: Offset) -> Offset {
+    for (header, _) in Batches::new(records).map_while(Result::ok) {
+        if header.records_count > 0 {
+            return offset.max(header.base_offset);
+        }
+        offset = header.next_offset();
+    }
+    offset
 }
 
 /// Whether the batch starts at `offset`, and is as its producer wrote it.

@@ -30,6 +30,8 @@ pub struct Skip {
     pub offsets: Range<Offset>,
     /// The outcome to apply to transactions whose real outcome is unknown. If it is `None`, a range that has such transactions is not skipped.
     pub undecided: Option<Outcome>,
+    /// The operator has not named the offsets, so a range is not skipped if a reachable replica has records in it.
+    pub keep_held: bool,
 }
 
 /// The result of a skip.

@@ -240,6 +240,7 @@ fn repair(
     let skip = skip.map(|offsets| Skip {
         offsets: offsets.clone(),
         undecided: None,
+        keep_held: false,
     });
     repair_or_skip(log, others, skip.as_ref())
 }

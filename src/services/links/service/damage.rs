@@ -110,6 +110,7 @@ mod tests {
             state,
             files: vec![file],
             alternatives: Vec::new(),
+            held: None,
         }
     }
 

@@ -53,7 +53,7 @@ pub(crate) struct Skip {
     /// The damaged partition
     #[arg(long, short = 'p', value_name = "NUMBER")]
     partition: i32,
-    /// Skip only the damaged ranges within these offsets
+    /// Skip only the damaged ranges within these offsets, even if another replica has their records
     #[arg(long, value_name = "FIRST-LAST")]
     offsets: Option<OffsetRange>,
     /// Commit or abort the transactions whose commit or abort marker was in the damaged range
@@ -325,7 +325,13 @@ pub(crate) fn skip(args: Skip, config: &BrokerConfig) -> Result<(), String> {
     };
     let session = Session::open(config, args.user.as_deref())?;
     let replica = remaining_damage(&session, &scope)?.pop();
-    let ranges = ranges_to_skip(replica.as_ref(), &scope, args.offsets)?;
+    let mut ranges = ranges_to_skip(replica.as_ref(), &scope, args.offsets)?;
+    let guarded = replica
+        .as_ref()
+        .filter(|own| args.offsets.is_none() && own.held.is_some());
+    if let Some(replica) = guarded {
+        leave_out_held(&mut ranges, replica)?;
+    }
     println_line(&format!(
         "The records at these offsets of {scope} will be permanently lost:"
     ));
@@ -337,7 +343,10 @@ pub(crate) fn skip(args: Skip, config: &BrokerConfig) -> Result<(), String> {
             "Warning: {state}. The records are repaired automatically once a good copy is reachable. Skip them only if that copy is permanently lost."
         ));
     }
-    if let Some(damaged) = replica.iter().find(|own| !own.alternatives.is_empty()) {
+    if let Some(damaged) = replica
+        .iter()
+        .find(|own| guarded.is_none() && !own.alternatives.is_empty())
+    {
         println_line(&format!(
             "Warning: some of these records are intact on {}, where other offsets are damaged. All replicas will copy this broker's log. To keep another broker's log instead, run the command there.",
             damaged.listed_alternatives()
@@ -356,12 +365,11 @@ pub(crate) fn skip(args: Skip, config: &BrokerConfig) -> Result<(), String> {
     }
     let outcome = args.transactions.map(|outcome| format!("/{outcome}"));
     let outcome = outcome.unwrap_or_default();
+    // The broker checks again, because a replica may have become reachable since the preview.
+    let query = query(&scope) + guarded.map_or("", |_| "&keep_held=true");
     for (offsets, _) in ranges {
-        let report = run_job(
-            &session,
-            &format!("POST /logs/skip/{offsets}{outcome}?{}", query(&scope)),
-            |_| {},
-        )?;
+        let request = format!("POST /logs/skip/{offsets}{outcome}?{query}");
+        let report = run_job(&session, &request, |_| {})?;
         for skipped in &report.skipped {
             println_line(&format!("skipped offsets {skipped} of {scope}"));
         }
@@ -375,6 +383,26 @@ pub(crate) fn skip(args: Skip, config: &BrokerConfig) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Removes and reports the ranges in which a reachable replica has records. Fails if no range remains.
+fn leave_out_held(
+    ranges: &mut Vec<(OffsetRange, &str)>,
+    replica: &DamagedReplica,
+) -> Result<(), String> {
+    for (offsets, _) in ranges.extract_if(.., |(offsets, _)| replica.is_held(*offsets)) {
+        println_line(&format!(
+            "Offsets {offsets} will not be skipped, because another replica has records there."
+        ));
+    }
+    match ranges.is_empty() {
+        true => Err(
+            "nothing was skipped: the repair copies these records once that replica is intact and has caught up. If it cannot, name the offsets \
+             to discard with --offsets"
+                .to_owned(),
+        ),
+        false => Ok(()),
+    }
 }
 
 /// The damaged ranges that `wanted` selects, with their files.
@@ -445,6 +473,7 @@ mod tests {
                 state,
                 files: files.into(),
                 alternatives: Vec::new(),
+                held: None,
             };
             let ranges = ranges_to_skip(Some(&replica), &Scope::default(), wanted.parse().ok());
             ranges.map(|ranges| {

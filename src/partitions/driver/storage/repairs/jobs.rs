@@ -37,8 +37,15 @@ pub enum Task {
         /// The number of requested replicas that cannot be read.
         offline: usize,
     },
-    /// The `Outcome` is applied to transactions whose real outcome is unknown.
-    Skip(Arc<Partition>, OffsetRange, Option<Outcome>),
+    Skip(Arc<Partition>, SkipRequest),
+}
+
+/// See `Skip`.
+#[derive(Debug, Clone, Copy)]
+pub struct SkipRequest {
+    pub offsets: OffsetRange,
+    pub undecided: Option<Outcome>,
+    pub keep_held: bool,
 }
 
 #[derive(Debug)]
@@ -146,9 +153,7 @@ fn run(replicas: &Replicas, runtime: &Handle) {
                         0 => Ok(()),
                         _ => Err(format!("offline replicas were not verified: {offline}; `dohle explain` shows the cause")),
                     }),
-                    Task::Skip(partition, offsets, undecided) => {
-                        skip(replicas, runtime, &own, &partition, offsets, undecided)
-                    }
+                    Task::Skip(partition, request) => skip(replicas, runtime, &own, &partition, request),
                 });
             };
             let spawned =
@@ -246,12 +251,13 @@ fn skip(
     runtime: &Handle,
     job: &Job,
     partition: &Arc<Partition>,
-    offsets: OffsetRange,
-    undecided: Option<Outcome>,
+    request: SkipRequest,
 ) -> Result<(), String> {
+    let (offsets, undecided) = (request.offsets, request.undecided);
     let skip = Skip {
         offsets: Offset(offsets.first)..Offset(offsets.last.saturating_add(1)),
         undecided,
+        keep_held: request.keep_held,
     };
     for _ in 0..SKIP_ATTEMPTS {
         let skipped = super::repair(replicas, runtime, partition, Some(&skip));

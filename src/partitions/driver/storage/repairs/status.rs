@@ -34,6 +34,7 @@ pub fn damaged_replicas(replicas: &Replicas) -> Vec<DamagedReplica> {
                 },
                 files: report.ranges.iter().map(DamagedFile::from).collect(),
                 alternatives: report.alternatives,
+                held: Some(report.held),
             })
         });
     let mut damaged: Vec<DamagedReplica> = damaged.collect();

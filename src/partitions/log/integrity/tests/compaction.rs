@@ -317,7 +317,14 @@ fn without_checksums_damaged_replicas_wait_until_a_skip_chooses_one() {
         Err(ReplaceError::Source)
     ));
     let undecided = Some(dohle_explain::damage::Outcome::Abort);
-    let skip = Skip { offsets, undecided };
+    let mut skip = Skip {
+        offsets,
+        undecided,
+        keep_held: true,
+    };
+    let kept = repair_or_skip(&mut first, &others, Some(&skip)).unwrap();
+    assert!(!kept.held.is_empty() && !first.damage().is_empty());
+    skip.keep_held = false;
     assert_eq!(repair_or_skip(&mut first, &others, Some(&skip)), None);
     let second = repaired_or_replaced(second, &first);
     assert_eq!(readable(&second), readable(&first));

@@ -50,7 +50,12 @@ fn after(stop: Stop, storage: &Arc<dyn Storage>) -> PartitionLog {
 /// Does what a leader without other replicas does, and then what the operator's command does. Returns whether the damage is gone.
 fn skip(log: &mut PartitionLog, undecided: Option<Outcome>) -> bool {
     let offsets = Offset::ZERO..log.log_end_offset();
-    for skip in [None, Some(&Skip { offsets, undecided })] {
+    let all = Skip {
+        offsets,
+        undecided,
+        keep_held: true,
+    };
+    for skip in [None, Some(&all)] {
         repair_or_skip(log, &Others(vec![]), skip);
         log.restore_producers(true).unwrap();
     }
