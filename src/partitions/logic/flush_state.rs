@@ -24,7 +24,6 @@ pub struct FlushState {
     /// The segment files are being flushed outside the flusher's rounds, which skip the partition meanwhile.
     is_flushing_files: bool,
     is_held: bool,
-    journaled_bytes: u32,
 }
 
 impl FlushState {
@@ -73,19 +72,6 @@ impl FlushState {
             std::mem::take(&mut self.is_flushing_files),
             "a flush of the segment files ended without having begun"
         );
-    }
-
-    /// The bytes that have gone to the journal since the last sync of the segment began.
-    pub fn journaled_bytes(&self) -> u32 {
-        self.journaled_bytes
-    }
-
-    pub fn on_journaled(&mut self, bytes: u32) {
-        self.journaled_bytes = self.journaled_bytes.saturating_add(bytes);
-    }
-
-    pub fn on_segment_sync(&mut self) {
-        self.journaled_bytes = 0;
     }
 
     pub fn is_held(&self) -> bool {

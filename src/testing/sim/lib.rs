@@ -45,6 +45,5 @@ mod tables;
 mod tiered;
 mod trace_format;
 mod transactions;
-mod utilization;
 mod world;
 mod zones;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::{FlushGuard, Partition, State};
 use crate::storage::descriptor_budget::warn_if_limit;
-use crate::storage::flusher::{JOURNAL_PART_BYTES, JournalLimit};
+use crate::storage::flusher::JOURNAL_PART_BYTES;
 use crate::storage::write_window::{WritePermit, WriteWindow};
 use dohle_base::disk::storage::File;
 use dohle_base::disk::{LogDir, is_shortage};
@@ -173,11 +173,11 @@ impl Partition {
 
     /// Chooses how a round makes the new records durable, or returns `None` if there is nothing to do.
     ///
-    /// `journal` is used if they are within `limit`, unless the log has moved to another directory while it was queued.
+    /// `journal` is used if they are within `max_bytes`, unless the log has moved to another directory while it was queued.
     pub(crate) fn begin_round(
         self: &Arc<Self>,
         journal: Option<&Arc<Journal>>,
-        limit: JournalLimit,
+        max_bytes: u32,
     ) -> Option<FlushStep> {
         let Some(mut state) = self.state.try_lock_during_write(ROUND_LOCK_WAIT) else {
             return Some(FlushStep::Locked);
@@ -189,13 +189,11 @@ impl Partition {
             {
                 return Ok(None);
             }
-            let max_bytes = limit.bytes(state.flush.journaled_bytes());
             let max_bytes = max_bytes.min(state.max_journaled_bytes() as u32);
             if journal.map(Arc::as_ptr) == state.place.flusher.journal().map(Arc::as_ptr)
                 && let Some(part) = state.begin_journal(max_bytes)?
             {
                 journal.inspect(|journal| state.use_journal(journal));
-                state.flush.on_journaled(part.len);
                 return Ok(Some(FlushStep::Journal(part)));
             }
             Ok(state.begin_files().map(FlushStep::Files))
@@ -243,7 +241,6 @@ impl Partition {
         if !is_due(&state)? {
             return Ok(None);
         }
-        state.flush.on_segment_sync();
         let offset = limit(state.log());
         match state.begin_flush_of_written(offset, Reads::Cached) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => drop(state),

@@ -12,7 +12,6 @@ pub mod manual;
 mod priority;
 mod rounds;
 mod segment_writer;
-mod utilization;
 mod write_back;
 mod write_once;
 
@@ -27,7 +26,6 @@ use parking_lot::{Condvar, Mutex};
 use self::file_flushes::{Disk, FileFlushes};
 use self::rounds::{JOURNAL_GROUP_BYTES, Rounds};
 use self::segment_writer::SegmentWriter;
-pub(crate) use self::write_once::JournalLimit;
 use super::directory_assignments::DirectoryAssignments;
 use super::disk_status::DiskMonitor;
 use super::write_window::WriteWindow;

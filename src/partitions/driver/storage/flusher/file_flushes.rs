@@ -185,7 +185,7 @@ impl FileFlushes {
         queue.is_flushing_many |= is_many_first;
         queue.took_first = is_first;
         queue.busy_threads += 1;
-        let (mut bytes, started) = (0, monotonic_clock());
+        let mut bytes = 0;
         let run = || {
             bytes = logs.iter().map(|log| log.pending_bytes()).sum::<u64>();
             priority::flush_files(logs, is_first, disk);
@@ -199,13 +199,7 @@ impl FileFlushes {
         if !is_first {
             queue.pending_regular -= count;
             let (mut policy, now) = (disk.write_once.lock(), monotonic_clock());
-            policy.on_file_flushes(
-                count as u64,
-                bytes,
-                Duration::from_millis(now.0.saturating_sub(started.0)),
-                queue.pending_regular >= BACKLOG,
-                now,
-            );
+            policy.on_file_flushes(count as u64, bytes, queue.pending_regular >= BACKLOG, now);
         }
         queue.is_flushing_many &= !is_many_first;
         true

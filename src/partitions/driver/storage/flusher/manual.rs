@@ -8,7 +8,6 @@ use std::sync::{Arc, LazyLock};
 
 use super::file_flushes::{Disk, FileFlushes};
 use super::rounds::Rounds;
-pub use super::utilization::Utilization;
 use super::{Flusher, Queue};
 use crate::partition::Partition;
 use dohle_base::metrics::Metrics;

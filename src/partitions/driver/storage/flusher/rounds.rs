@@ -9,7 +9,7 @@ use std::time::Instant;
 use super::file_flushes::Disk;
 use super::journal_files::JournalFiles;
 use super::journal_size::JournalSize;
-use super::{Flusher, JournalLimit, Part, priority};
+use super::{Flusher, Part, priority};
 use crate::partition::{FlushStep, Partition};
 use dohle_host::{monotonic_clock, wakeups};
 use dohle_log::{Journal, JournalError, JournalPart};
@@ -91,7 +91,7 @@ impl Rounds {
             let (max_bytes, now) = (journal.max_file_bytes(), monotonic_clock());
             let mut size = JournalSize::new(journal.capacity(), max_bytes, now);
             if journal.has_own_volume() {
-                size.use_all_of(max_bytes, now);
+                size.raise_limit(max_bytes);
             }
             size
         });
@@ -104,9 +104,9 @@ impl Rounds {
             let logs = flusher.segments.release(disk)?;
             journal.switch();
             let (max_bytes, now) = (journal.max_file_bytes(), monotonic_clock());
-            match journal.has_own_volume() {
-                true => size.use_all_of(max_bytes, now),
-                false => size.on_switched(logs, max_bytes, now),
+            size.on_switched(logs, max_bytes, now);
+            if journal.has_own_volume() {
+                size.raise_limit(max_bytes);
             }
         } else if must_switch {
             return None;
@@ -119,9 +119,10 @@ impl Rounds {
 fn begin(flusher: &Flusher, dirty: Vec<Arc<Partition>>, disk: &Disk) -> Vec<Part> {
     let journal = flusher.journal.clone();
     let limit = match &journal {
-        Some(journal) if journal.has_own_volume() => JournalLimit::OWN_VOLUME,
-        Some(_) => disk.write_once.lock().journal_limit(monotonic_clock()),
-        None => JournalLimit::default(),
+        // No acknowledgment may wait for the data volume.
+        Some(journal) if journal.has_own_volume() => JOURNAL_GROUP_BYTES as u32,
+        Some(_) => disk.write_once.lock().journal_bytes(monotonic_clock()),
+        None => 0,
     };
     let steps = in_shares(dirty, disk, move |share| {
         let mut steps = Vec::with_capacity(share.len());

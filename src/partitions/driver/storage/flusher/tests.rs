@@ -282,7 +282,7 @@ fn a_busy_disk_writes_medium_batches_once() {
         .disk
         .write_once
         .lock()
-        .on_file_flushes(1, 0, Duration::ZERO, true, LATER);
+        .on_file_flushes(1, 0, true, LATER);
     assert!(world.try_append(0, 1000, true) && world.try_append(1, 100_000, true));
     world.manual.round();
     assert_eq!(world.recovery_points(), [1, 2]);
@@ -395,9 +395,7 @@ fn a_rolled_log_is_flushed_ahead_of_first_flushes_unless_many_are_queued() {
     let world = World::new(1, 1 << 20, &[]);
     world.partitions[0].with_log(|log| log.roll()).unwrap();
     world.append_to_all(10);
-    let Some(FlushStep::Files(kind)) =
-        world.partitions[0].begin_round(None, JournalLimit::default())
-    else {
+    let Some(FlushStep::Files(kind)) = world.partitions[0].begin_round(None, 0) else {
         panic!("no flush of the files");
     };
     assert_eq!(
@@ -443,7 +441,7 @@ fn logs_that_have_moved_are_synced_on_their_new_disk() {
     for partition in &new.partitions {
         assert!(
             partition
-                .begin_round(old.manual.flusher.journal.as_ref(), JournalLimit::UNLIMITED)
+                .begin_round(old.manual.flusher.journal.as_ref(), u32::MAX)
                 .is_some()
         );
     }

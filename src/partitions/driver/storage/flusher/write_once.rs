@@ -9,11 +9,7 @@ use std::time::Duration;
 use dohle_base::state_machine::Tick;
 
 use super::JOURNAL_PART_BYTES;
-use super::rounds::JOURNAL_GROUP_BYTES;
-use super::utilization::Utilization;
 
-/// A flush writes whole blocks, so a write of this size gains nothing by skipping the journal.
-const SMALL_BYTES: u32 = 8 << 10;
 const MIN_BREAK_EVEN_BYTES: u64 = 32 << 10;
 /// Applies without a recent measurement.
 const DEFAULT_BREAK_EVEN_BYTES: u32 = 64 << 10;
@@ -44,53 +40,11 @@ pub(super) struct WriteOnce {
     break_even: Option<(u32, Tick)>,
     busy_until: Option<Tick>,
     sample: Option<Sample>,
-    utilization: Utilization,
-}
-
-/// The sizes of the largest writes that should use the journal.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct JournalLimit {
-    usual_bytes: u32,
-    unsynced_log_bytes: u32,
-}
-
-impl JournalLimit {
-    /// A journal on its own volume takes every write that fits in a group, so that no acknowledgment waits for the data volume.
-    pub(super) const OWN_VOLUME: Self = Self {
-        usual_bytes: JOURNAL_GROUP_BYTES as u32,
-        unsynced_log_bytes: JOURNAL_GROUP_BYTES as u32,
-    };
-
-    #[cfg(test)]
-    pub(crate) const UNLIMITED: Self = Self {
-        usual_bytes: u32::MAX,
-        unsynced_log_bytes: u32::MAX,
-    };
-
-    /// A log's own flush also writes its `journaled_bytes`, which only the journal has made durable. If all logs changed to writing once together, producers
-    /// would wait for a whole journal file. Each one therefore changes after the segment writer has synced it.
-    pub(crate) fn bytes(self, journaled_bytes: u32) -> u32 {
-        match journaled_bytes > JOURNAL_PART_BYTES {
-            true => self.unsynced_log_bytes,
-            false => self.usual_bytes,
-        }
-    }
 }
 
 impl WriteOnce {
-    pub fn journal_limit(&self, now: Tick) -> JournalLimit {
-        let bytes = self.journal_bytes(now);
-        JournalLimit {
-            usual_bytes: if self.utilization.must_write_once(now) {
-                SMALL_BYTES
-            } else {
-                bytes
-            },
-            unsynced_log_bytes: bytes,
-        }
-    }
-
-    fn journal_bytes(&self, now: Tick) -> u32 {
+    /// The size of the largest write that should use the journal.
+    pub fn journal_bytes(&self, now: Tick) -> u32 {
         match self.busy_until > Some(now) {
             true => self.break_even_bytes(now),
             false => JOURNAL_PART_BYTES,
@@ -103,7 +57,6 @@ impl WriteOnce {
     }
 
     pub fn on_group(&mut self, bytes: u64, elapsed: Duration, now: Tick) {
-        self.utilization.on_group(bytes, elapsed, now);
         if bytes >= LARGE_GROUP_BYTES {
             self.busy_until = Some(now.plus_ms(BUSY_MS));
         }
@@ -120,15 +73,7 @@ impl WriteOnce {
     }
 
     /// Reports flushes of logs' own files, and whether more of them are pending.
-    pub fn on_file_flushes(
-        &mut self,
-        flushes: u64,
-        bytes: u64,
-        elapsed: Duration,
-        is_backlogged: bool,
-        now: Tick,
-    ) {
-        self.utilization.on_file_flushes(bytes, elapsed, now);
+    pub fn on_file_flushes(&mut self, flushes: u64, bytes: u64, is_backlogged: bool, now: Tick) {
         let sample = self.sample.take();
         if !is_backlogged {
             return;
@@ -175,7 +120,7 @@ mod tests {
         bytes_per_us: u64,
         flush_us: u64,
     ) -> Tick {
-        policy.on_file_flushes(1, 0, Duration::ZERO, false, Tick(*now_us / 1000));
+        policy.on_file_flushes(1, 0, false, Tick(*now_us / 1000));
         for _ in 0..200 {
             let elapsed_us = (4 << 20) / bytes_per_us + flush_us;
             *now_us += elapsed_us;
@@ -187,7 +132,7 @@ mod tests {
         }
         for _ in 0..30 * SAMPLE_FLUSHES {
             *now_us += 100_000 / bytes_per_us + flush_us;
-            policy.on_file_flushes(1, 100_000, Duration::ZERO, true, Tick(*now_us / 1000));
+            policy.on_file_flushes(1, 100_000, true, Tick(*now_us / 1000));
         }
         Tick(*now_us / 1000)
     }
@@ -210,26 +155,11 @@ mod tests {
     }
 
     #[test]
-    fn a_log_writes_once_only_after_its_journaled_records_are_synced() {
-        let (mut policy, mut now) = (WriteOnce::default(), Tick(0));
-        // 70 MB/s on a disk of 125 MB/s.
-        while !policy.utilization.must_write_once(now) {
-            assert!(now < Tick(1_000), "logs still write twice");
-            let ms = 1 + now.0 % 5;
-            now.0 += ms;
-            policy.on_group(70_000 * ms, Duration::from_micros(1000 + 560 * ms), now);
-        }
-        let limit = policy.journal_limit(now);
-        assert_eq!(limit.bytes(0), SMALL_BYTES);
-        assert_eq!(limit.bytes(1 << 20), JOURNAL_PART_BYTES);
-    }
-
-    #[test]
     fn groups_that_shared_the_disk_do_not_lower_the_break_even_size() {
         let mut policy = WriteOnce::default();
         for now in (0..2000).map(Tick) {
             policy.on_group(LARGE_GROUP_BYTES, Duration::from_millis(20), now);
-            policy.on_file_flushes(32, 32 * 50_000, Duration::ZERO, now > Tick(100), now);
+            policy.on_file_flushes(32, 32 * 50_000, now > Tick(100), now);
             assert_eq!(policy.journal_bytes(now), DEFAULT_BREAK_EVEN_BYTES);
         }
     }
@@ -239,7 +169,7 @@ mod tests {
         let mut policy = WriteOnce::default();
         let now = saturate(&mut policy, &mut 0, 125, 10).plus_ms(MEASUREMENT_LIFETIME_MS);
         policy.on_group(100_000, Duration::from_millis(1), now);
-        policy.on_file_flushes(1, 1 << 20, Duration::ZERO, false, now);
+        policy.on_file_flushes(1, 1 << 20, false, now);
         assert_eq!(policy.journal_bytes(now), JOURNAL_PART_BYTES);
         policy.on_group(LARGE_GROUP_BYTES, Duration::from_millis(8), now);
         assert_eq!(policy.journal_bytes(now), DEFAULT_BREAK_EVEN_BYTES);

@@ -177,10 +177,7 @@ fn a_log_that_cannot_be_settled_does_not_pass_for_settled() {
     partition.flush();
     node.append(AppendOrigin::Client).unwrap();
     let places = node.partitions.log_dirs().places();
-    let journaled = partition.begin_round(
-        places[0].flusher.journal(),
-        crate::storage::flusher::JournalLimit::UNLIMITED,
-    );
+    let journaled = partition.begin_round(places[0].flusher.journal(), u32::MAX);
     let Some(crate::partition::FlushStep::Journal(part)) = journaled else {
         panic!("{journaled:?}");
     };
