@@ -58,20 +58,17 @@ impl JournalSize {
     pub fn on_switched(&mut self, logs: usize, max_bytes: u64, now: Tick) {
         let bytes_per_ms = self.position / now.0.saturating_sub(self.started.0).max(1);
         let per_log = (bytes_per_ms * SYNC_INTERVAL_MS).min(BYTES_PER_LOG);
-        self.begin_file(logs as u64 * per_log, max_bytes, now);
-    }
-
-    /// Gives the next file its largest size, so that a journal on its own volume absorbs long stalls of the data volume.
-    pub fn use_all_of(&mut self, max_bytes: u64, now: Tick) {
-        self.begin_file(max_bytes, max_bytes, now);
-    }
-
-    fn begin_file(&mut self, wanted_bytes: u64, max_bytes: u64, now: Tick) {
-        let target = wanted_bytes.min(max_bytes / 3 * 2).max(self.min_bytes);
+        let wanted = logs as u64 * per_log;
+        let target = wanted.min(max_bytes / 3 * 2).max(self.min_bytes);
         *self = Self {
             min_bytes: self.min_bytes,
             ..Self::new(target, max_bytes, now)
         };
+    }
+
+    /// Lets a journal on its own volume absorb long stalls of the data volume. The target stays, because extending a file costs disk operations.
+    pub fn raise_limit(&mut self, max_bytes: u64) {
+        self.limit_bytes = max_bytes;
     }
 }
 
