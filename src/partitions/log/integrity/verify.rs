@@ -176,6 +176,12 @@ impl SegmentState {
         is_within(JUST_WRITTEN_MS, self.modified, now) && self.written.iter().any(Option::is_some)
     }
 
+    /// Whether a read from `offset` is served from memory, so that the state of the file is irrelevant.
+    pub(crate) fn is_in_tail(&self, offset: Offset) -> bool {
+        let start = self.tail.as_ref().and_then(|tail| tail.start());
+        start.is_some_and(|(start, _)| start <= offset)
+    }
+
     /// Call after truncating or renaming the files.
     pub(crate) fn on_files_changed(&mut self) {
         self.generation += 1;

@@ -425,7 +425,9 @@ impl ReadGuard<'_> {
         if segment.size() == 0 && !segment.state().blocks.has_damage() {
             return Ok(false);
         }
-        self.notice_changes(Some(&*self.reader.file()?))?;
+        if !segment.state().is_in_tail(offset) {
+            self.notice_changes(Some(&*self.reader.file()?))?;
+        }
         if segment.indexes().is_none() {
             self.reader.expect_open(|| segment.is_index_open())?;
             self.notice_changes(segment.index_file(self.reader.storage)?.as_deref())?;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
+use crate::integrity::verify::now;
 use dohle_base::disk::storage::File;
 use dohle_base::memory::{Budget, Lease, Purpose};
 use dohle_base::types::{Offset, TimestampMs};
@@ -98,7 +99,7 @@ impl State {
 pub(crate) struct Tail {
     /// Never locked during disk I/O.
     state: Mutex<State>,
-    /// Locked while the file changes. Holds the modification time that the tail's last write gave the file.
+    /// Locked while the file changes. Holds the time at which the tail's last write ended.
     writing: Mutex<Option<TimestampMs>>,
 }
 
@@ -181,7 +182,7 @@ impl Tail {
 
     /// Moves the current chunks to the file. After an error, they stay in memory, and the call can be repeated.
     pub fn write_to(&self, file: &dyn File) -> io::Result<()> {
-        let mut modified = self.writing.lock();
+        let mut written_at = self.writing.lock();
         let chunks = {
             let mut state = self.state.lock();
             state.end_block();
@@ -195,7 +196,7 @@ impl Tail {
             .map(|chunk| IoSlice::new(&chunk.bytes))
             .collect();
         let written = file.write_at(&mut slices, first.position);
-        *modified = file.modified().ok().flatten();
+        *written_at = Some(now());
         let mut state = self.state.lock();
         state.is_failing = written.is_err();
         written?;
