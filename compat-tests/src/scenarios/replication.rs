@@ -38,6 +38,11 @@ pub fn listed() -> Vec<Test> {
             lagging_follower,
         )
         .ours_only(),
+        Test::new(
+            "replication::no_throttle_applies_below_min_insync_replicas",
+            throttle_below_min_isr,
+        )
+        .ours_only(),
     ]
 }
 
@@ -180,6 +185,35 @@ fn lagging_follower(_shared: &str) -> Result<()> {
     wait::soon("the follower serves its rack", || {
         let is_preferred = fetch(&leader, "far")?["preferred_read_replica"] == 2;
         Ok(is_preferred && fetch(&at_follower, "far")?["records"].is_array())
+    })
+}
+
+/// A rolling restart under a throttle that allows one record in 11 seconds.
+fn throttle_below_min_isr(_shared: &str) -> Result<()> {
+    use crate::spoken::{self, shown};
+
+    let cluster = Cluster::start(1, &["leader.replication.throttled.rate=1"])?;
+    let options = [
+        "follower.replication.throttled.rate=1",
+        "replica.fetch.max.bytes=1000",
+    ];
+    let mut second = cluster.join(2, free_port()?, &options)?;
+    let mut third = cluster.join(3, free_port()?, &options)?;
+    let leader = cluster.address(1);
+    let options = [
+        ("min.insync.replicas", "2"),
+        ("leader.replication.throttled.replicas", "*"),
+        ("follower.replication.throttled.replicas", "*"),
+    ];
+    spoken::create(&leader, "t", &[1, 2, 3], &options)?;
+    second.end(Signal::TERM)?;
+    shown(&leader, "t", |partition| partition.in_sync == 2)?;
+    spoken::write(&leader, "t", -1, &vec!["x".repeat(2000); 100])?;
+    second.launch()?;
+    shown(&second.address, "t", |partition| partition.in_sync == 2)?;
+    third.end(Signal::TERM)?;
+    wait::soon("the throttled follower restores the ISR", || {
+        Ok(spoken::write(&leader, "t", -1, &["x".to_owned()]).is_ok())
     })
 }
 

@@ -43,6 +43,9 @@ pub struct Assignment {
     /// This replica is being added by automatic rebalancing.
     pub is_rebalance_target: bool,
     pub is_under_replicated: bool,
+    pub isr_size: usize,
+    /// Excludes the replicas that a reassignment is adding.
+    pub replication_factor: usize,
 }
 
 impl Assignment {
@@ -58,6 +61,8 @@ impl Assignment {
         is_mirrored: false,
         is_rebalance_target: false,
         is_under_replicated: false,
+        isr_size: 0,
+        replication_factor: 0,
     };
 
     pub fn of(committed: &PartitionState, me: NodeId) -> Self {
@@ -86,6 +91,8 @@ impl Assignment {
             is_rebalance_target: committed.is_throttled()
                 && committed.adding_replicas().contains(&me),
             is_under_replicated: committed.isr.len() < committed.replicas.len(),
+            isr_size: committed.isr.len(),
+            replication_factor: committed.replication_factor(),
         }
     }
 
@@ -104,6 +111,13 @@ impl Assignment {
             self.membership,
             Membership::Eligible | Membership::OutOfSync
         )
+    }
+
+    /// Whether producers are waiting for any follower to join the ISR, so that no throttle applies to the partition. The minimum is capped
+    /// at the original replication factor, so adding replicas does not lift a throttle.
+    pub fn lifts_throttles(&self, min_insync: i32) -> bool {
+        let min_isr = usize::try_from(min_insync).unwrap_or(1);
+        self.isr_size < min_isr.min(self.replication_factor)
     }
 
     pub fn has_quorum_set(&self) -> bool {
@@ -128,6 +142,30 @@ impl Assignment {
             Err(ErrorCode::FencedLeaderEpoch)
         } else {
             Err(ErrorCode::UnknownLeaderEpoch)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn throttles_are_lifted_only_below_the_effective_min_isr() {
+        for (isr_size, replication_factor, min_insync, is_lifted) in [
+            (1, 3, 2, true),
+            (2, 3, 2, false),
+            (1, 2, 3, true),
+            (2, 2, 3, false),
+            (1, 1, 2, false),
+        ] {
+            let assignment = Assignment {
+                isr_size,
+                replication_factor,
+                ..Assignment::UNKNOWN
+            };
+            let found = assignment.lifts_throttles(min_insync);
+            assert_eq!(found, is_lifted, "{assignment:?}, minimum {min_insync}");
         }
     }
 }

@@ -2,13 +2,17 @@
 //!
 //! The node (`partitions/driver/replication_quotas.rs`) has one quota for leader traffic and one for follower traffic. As in Kafka, the rate is averaged
 //! over `replication.quota.window.num` windows. Bytes are counted after the transfer, so one fetch may exceed the quota before throttling
-//! starts. A replica that commits may wait for counts toward the quota, but is never throttled; see `Standing`.
+//! starts. A replica that producers may wait for counts toward the quota, but is never throttled; see `Standing` and
+//! `Assignment::lifts_throttles`.
 
 use std::collections::VecDeque;
 
 use dohle_base::config::BrokerOptions;
 use dohle_base::rate_windows::Windows;
 use dohle_base::state_machine::Tick;
+
+/// A throttled replica is checked again after this long, because the limits and the ISR can change.
+const MAX_WAIT_MS: u64 = 1_000;
 
 /// This broker's role in a replica fetch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -156,8 +160,7 @@ impl Meter {
         }
     }
 
-    /// When out-of-sync replicas may try again, or `None` if the traffic is within `limit` bytes per second. A wait lasts at most one window,
-    /// because limits can change.
+    /// When out-of-sync replicas may try again, or `None` if the traffic is within `limit` bytes per second.
     fn exceeded_until(&mut self, now: Tick, limit: u64, windows: Windows) -> Option<Tick> {
         self.forget(now, windows);
         let (started, _) = *self.windows.front()?;
@@ -170,7 +173,7 @@ impl Meter {
         }
         let kept_again = u64::try_from(allowed_ms).unwrap_or(u64::MAX);
         let kept_again = started.0.saturating_add(kept_again);
-        Some(Tick(kept_again.clamp(now.0 + 1, now.0 + size)))
+        Some(Tick(kept_again.clamp(now.0 + 1, now.0 + MAX_WAIT_MS)))
     }
 }
 
@@ -247,6 +250,17 @@ mod tests {
         assert_eq!(meter.exceeded_until(Tick(6), 11, WINDOWS), None);
         // Eleven bytes in more than a second.
         assert_eq!(meter.exceeded_until(Tick(1105), 10, WINDOWS), None);
+    }
+
+    #[test]
+    fn a_long_window_does_not_prolong_a_wait() {
+        let mut meter = Meter::default();
+        let windows = Windows {
+            size_ms: 60_000,
+            ..WINDOWS
+        };
+        meter.record(Tick(0), 1_000, windows);
+        assert_eq!(meter.exceeded_until(Tick(0), 1, windows), Some(Tick(1000)));
     }
 
     #[test]

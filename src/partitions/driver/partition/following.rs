@@ -227,7 +227,10 @@ impl Partition {
         let state = self.state.lock_while_detached();
         let lag_ms = state.changes.as_ref().map_or(0, |changes| changes.lag_ms());
         let standing = state.lag.standing(&state.assignment);
-        (!standing.is_awaited(monotonic_clock(), lag_ms)).then_some(until)
+        let min_insync = state.config.min_insync_replicas;
+        let is_awaited = standing.is_awaited(monotonic_clock(), lag_ms)
+            || state.assignment.lifts_throttles(min_insync);
+        (!is_awaited).then_some(until)
     }
 
     /// Returns the position to fetch from, and a flush that must finish before the first fetch. The flush is needed because the end of this log may

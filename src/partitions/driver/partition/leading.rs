@@ -331,7 +331,7 @@ impl Partition {
     }
 
     /// Records a follower's fetch, which implies that it has everything below the fetch offset. Returns why it is throttled, if it is, and
-    /// whether commits may wait for it. `durable` is present if the follower may not have flushed everything below its fetch offset.
+    /// whether producers may wait for it. `durable` is present if the follower may not have flushed everything below its fetch offset.
     pub fn on_pipelined_fetch(
         self: &Arc<Self>,
         fetch: FollowerFetch,
@@ -346,7 +346,10 @@ impl Partition {
             by_topic,
             by_plan: replicas.is_some_and(|all| all.moves_to(fetch.node)),
         };
-        (throttled, state.waits_for_follower(fetch.node))
+        let min_insync = state.config.min_insync_replicas;
+        let is_awaited =
+            state.waits_for_follower(fetch.node) || state.assignment.lifts_throttles(min_insync);
+        (throttled, is_awaited)
     }
 
     pub(crate) fn waits_for_follower(&self, node: NodeId) -> bool {

@@ -1,4 +1,5 @@
-//! Simulates a throttled copy that ends in a burst of writes. Checks that the throttle slows the copy, and delays no commit.
+//! Simulates a throttled copy that ends in a burst of writes, and one during which the ISR falls below its minimum. Checks that the throttle
+//! slows the copy, and stalls no producer.
 
 use std::collections::VecDeque;
 
@@ -18,21 +19,20 @@ const MIN_COPY_MS: u64 = 3_000;
 const MAX_COPY_MS: u64 = 60_000;
 /// An unthrottled follower fetches the largest burst in about a third of this time.
 const MAX_COMMIT_MS: u64 = LAG_MS / 2;
+/// The backlog of `restore_min_isr` takes over three times as long at the throttled rate.
+const MAX_RESTORE_MS: u64 = 6_000;
 
 static SIMULATION: Simulation<Mutation> = Simulation::new(&play);
 soak_and_replay!(SIMULATION);
 
 fn play(seed: u64, mutation: Mutation) -> Check {
+    copy_and_join(seed, mutation)?;
+    restore_min_isr(seed, mutation)
+}
+
+fn copy_and_join(seed: u64, mutation: Mutation) -> Check {
     let (mut world, mut chance) = (World::new(2), Chance::new(seed));
-    for broker in world.brokers.values() {
-        broker.mutation.set(mutation);
-    }
-    let sides: &[&str] = match seed % 3 {
-        0 => &[LEADER_SIDE],
-        1 => &[FOLLOWER_SIDE],
-        _ => &[LEADER_SIDE, FOLLOWER_SIDE],
-    };
-    let key = create_throttled(&mut world, sides);
+    let key = create_throttled(&mut world, seed, mutation, (2, "1"));
     let follower = NodeId(3 - world.state(key).leader.0);
     world.paused.insert(follower);
     let backlog = chance.between(20, 30) as i64;
@@ -59,10 +59,49 @@ fn play(seed: u64, mutation: Mutation) -> Check {
     }
 }
 
-fn create_throttled(world: &mut World, sides: &[&'static str]) -> FollowedPartition {
+/// The last in-sync follower stops while the other follower is throttled.
+fn restore_min_isr(seed: u64, mutation: Mutation) -> Check {
+    let (mut world, mut chance) = (World::new(3), Chance::new(seed));
+    let key = create_throttled(&mut world, seed, mutation, (3, "2"));
+    let replicas = world.state(key).replicas.clone();
+    let (copying, stopping) = (replicas[1], replicas[2]);
+    world.paused.insert(copying);
+    for _ in 0..chance.between(70, 80) {
+        world.produce(key);
+        world.run(2 * STEP_MS);
+    }
+    world.paused.clear();
+    world.run(MIN_COPY_MS + chance.between(0, 1_000));
+    if world.state(key).isr.contains(&copying) {
+        return Err("the throttle does not slow the copy".into());
+    }
+
+    world.paused.insert(stopping);
+    world.set_fenced(stopping, true);
+    world.run(MAX_RESTORE_MS);
+    match world.state(key).isr.contains(&copying) {
+        true => Ok(()),
+        false => Err("the ISR stays below its minimum".into()),
+    }
+}
+
+fn create_throttled(
+    world: &mut World,
+    seed: u64,
+    mutation: Mutation,
+    (replicas, min_insync): (i16, &'static str),
+) -> FollowedPartition {
+    for broker in world.brokers.values() {
+        broker.mutation.set(mutation);
+    }
+    let sides: &[&str] = match seed % 3 {
+        0 => &[LEADER_SIDE],
+        1 => &[FOLLOWER_SIDE],
+        _ => &[LEADER_SIDE, FOLLOWER_SIDE],
+    };
     let options = sides.iter().map(|side| (*side, "*"));
-    let options = options.chain([("min.insync.replicas", "1")]);
-    let mut new = topic("throttled", 1, 2);
+    let options = options.chain([("min.insync.replicas", min_insync)]);
+    let mut new = topic("throttled", 1, replicas);
     new.configs.extend(options.map(|(name, value)| ConfigEntry {
         name: name.into(),
         value: Some(value.into()),
@@ -101,4 +140,5 @@ fn throttling_a_replica_that_commits_wait_for_is_found() {
         (Mutation::ThrottleOutsideIsr, 0, "is stalled"),
         (Mutation::ThrottleBelowHighWatermark, 1, "is stalled"),
     ]);
+    assert!(restore_min_isr(1, Mutation::ThrottleBelowHighWatermark).is_err());
 }
