@@ -44,8 +44,8 @@ pub struct Assignment {
     pub is_rebalance_target: bool,
     pub is_under_replicated: bool,
     pub isr_size: usize,
-    /// Excludes the replicas that a reassignment is adding.
-    pub replication_factor: usize,
+    /// Includes the replicas that a reassignment is adding.
+    pub replica_count: usize,
 }
 
 impl Assignment {
@@ -62,7 +62,7 @@ impl Assignment {
         is_rebalance_target: false,
         is_under_replicated: false,
         isr_size: 0,
-        replication_factor: 0,
+        replica_count: 0,
     };
 
     pub fn of(committed: &PartitionState, me: NodeId) -> Self {
@@ -92,7 +92,7 @@ impl Assignment {
                 && committed.adding_replicas().contains(&me),
             is_under_replicated: committed.isr.len() < committed.replicas.len(),
             isr_size: committed.isr.len(),
-            replication_factor: committed.replication_factor(),
+            replica_count: committed.replicas.len(),
         }
     }
 
@@ -113,11 +113,10 @@ impl Assignment {
         )
     }
 
-    /// Whether producers are waiting for any follower to join the ISR, so that no throttle applies to the partition. The minimum is capped
-    /// at the original replication factor, so adding replicas does not lift a throttle.
+    /// Whether producers are waiting for any follower to join the ISR, so that no throttle applies to the partition. See `Replicas::wanted_in_sync`.
     pub fn lifts_throttles(&self, min_insync: i32) -> bool {
         let min_isr = usize::try_from(min_insync).unwrap_or(1);
-        self.isr_size < min_isr.min(self.replication_factor)
+        self.isr_size < min_isr.min(self.replica_count)
     }
 
     pub fn has_quorum_set(&self) -> bool {
@@ -152,7 +151,7 @@ mod tests {
 
     #[test]
     fn throttles_are_lifted_only_below_the_effective_min_isr() {
-        for (isr_size, replication_factor, min_insync, is_lifted) in [
+        for (isr_size, replica_count, min_insync, is_lifted) in [
             (1, 3, 2, true),
             (2, 3, 2, false),
             (1, 2, 3, true),
@@ -161,7 +160,7 @@ mod tests {
         ] {
             let assignment = Assignment {
                 isr_size,
-                replication_factor,
+                replica_count,
                 ..Assignment::UNKNOWN
             };
             let found = assignment.lifts_throttles(min_insync);
