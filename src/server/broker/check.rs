@@ -6,6 +6,9 @@
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
+
 use super::security;
 use super::{BrokerError, ZabPeerError};
 use crate::access_warnings::startup_warnings;
@@ -211,9 +214,15 @@ fn addresses(config: &BrokerConfig, found: &mut Findings) {
 /// Log directories that are files, or that belong to another node.
 fn directories(config: &BrokerConfig, faults: &mut Vec<String>) {
     let journal = &config.log_durable_journal_dir;
-    if std::path::Path::new(journal).is_file() {
+    let mut ancestors = std::path::Path::new(journal).ancestors();
+    if let Some(file) = ancestors.find(|path| path.exists() && !path.is_dir()) {
+        let file = file.display();
         faults.push(format!(
-            "log.durable.journal.dir: {journal} is a file: specify a directory"
+            "log.durable.journal.dir: {file} is a file: specify a directory"
+        ));
+    } else if access(journal.as_str(), Access::WRITE_OK) == Err(Errno::ROFS) {
+        faults.push(format!(
+            "log.durable.journal.dir: {journal} is on a read-only file system: remount it read-write, or specify another directory"
         ));
     }
     for dir in &config.log_dirs {

@@ -7,6 +7,7 @@
 //! process runs out of file descriptors, segment files are closed to free some; a directory sync also has a descriptor in reserve.
 //! The permissions, attributes or mounts of a replica's own directory concern only that replica.
 
+use std::borrow::Cow;
 use std::io::{self, ErrorKind, IoSlice};
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
@@ -219,13 +220,20 @@ impl LogDirStorage {
         }
     }
 
-    fn watched(&self, path: &Path, inner: Arc<dyn File>) -> Arc<dyn File> {
+    /// The target of a journal file that is a link.
+    fn journal_target(&self, path: &Path) -> Option<PathBuf> {
+        path.extension().filter(|suffix| *suffix == "journal")?;
+        self.inner.read_link(path).ok()?
+    }
+
+    fn watched(&self, path: &Path, target: Option<PathBuf>, inner: Arc<dyn File>) -> Arc<dyn File> {
         match self.dir_of(path) {
             Some(dir) => Arc::new(LogDirFile {
                 inner,
                 descriptor: self.open_files.descriptor(),
                 dir: Arc::clone(dir),
                 is_of_replica: is_of_replica(dir, path),
+                journal_target: target,
                 syncing: Mutex::default(),
                 background_bytes: AtomicU64::new(0),
             }),
@@ -275,6 +283,14 @@ impl LogDirStorage {
     }
 }
 
+/// Keeps the failure of a journal's own volume from being blamed on the log directory's disk.
+fn on_volume<'a>(what: &'a str, journal_target: Option<&Path>) -> Cow<'a, str> {
+    match journal_target {
+        Some(file) => format!("{what} on the journal's volume, at {}", file.display()).into(),
+        None => what.into(),
+    }
+}
+
 fn is_failed_sync(error: &io::Error) -> bool {
     error.kind() != ErrorKind::Unsupported
 }
@@ -285,10 +301,12 @@ impl Storage for LogDirStorage {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let inner = self.watch_cached(path, "cannot open a file", is_broken_disk, |s| {
+        let target = self.journal_target(path);
+        let what = on_volume("cannot open a file", target.as_deref());
+        let inner = self.watch_cached(path, &what, is_broken_disk, |s| {
             self.with_room(|| s.open(path, mode))
         })?;
-        Ok(self.watched(path, inner))
+        Ok(self.watched(path, target, inner))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -352,7 +370,7 @@ impl Storage for LogDirStorage {
         let made = self.watch(path, "cannot open a file", is_broken_disk, |s| {
             self.with_room(|| s.create_private(path))
         });
-        Ok(self.watched(path, made?))
+        Ok(self.watched(path, None, made?))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -460,6 +478,7 @@ struct LogDirFile {
     background_bytes: AtomicU64,
     dir: Arc<LogDir>,
     is_of_replica: bool,
+    journal_target: Option<PathBuf>,
 }
 
 impl LogDirFile {
@@ -485,7 +504,8 @@ impl LogDirFile {
         }
         act(&*self.inner).inspect_err(|error| {
             if broken(error) && !(self.is_of_replica && is_path_error(error)) {
-                self.dir.fail(what, error);
+                let what = on_volume(what, self.journal_target.as_deref());
+                self.dir.fail(&what, error);
             }
         })
     }

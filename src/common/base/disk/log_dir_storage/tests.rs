@@ -292,6 +292,7 @@ fn a_file_passes_on_what_the_traits_defaults_would_answer_themselves() {
         descriptor: OpenFiles::new(1).descriptor(),
         dir: Arc::clone(&dir),
         is_of_replica: false,
+        journal_target: None,
     };
     assert_eq!(file.len().unwrap(), 7);
     assert_eq!(file.read_at(&mut [0], 0).unwrap(), 1);
