@@ -4,6 +4,9 @@
 {{- if lt $brokers (int .Values.voters) -}}
   {{- fail "brokers must be at least voters; for a single broker, also set voters=1" -}}
 {{- end -}}
+{{- if and (.Values.storage.journal).className (not (.Values.storage.journal).size) -}}
+  {{- fail "storage.journal.className has no effect without storage.journal.size; set the size too, for example to 2Gi" -}}
+{{- end -}}
 {{- if and .Values.auth.superUsers (not .Values.auth.users) -}}
   {{- fail "auth.superUsers has no effect without auth.users; list the users there too" -}}
 {{- end -}}
