@@ -87,19 +87,20 @@ fn entries(dir: &Path) -> Result<usize> {
 
 fn moves(_shared: &str) -> Result<()> {
     let mut own = Journaled::start()?;
-    for name in ["first", "second"] {
+    // The last replayed journal of each volume is kept.
+    for (name, folders) in [("first", 2), ("first", 2), ("second", 1)] {
         own.write_and_crash()?;
         own.use_volume(name);
         own.launch_and_verify()?;
         let file = fs::read_link(own.link())?;
         ensure!(file.starts_with(own.volume(name)), "{file:?}");
-        ensure!(entries(&own.volume(name))? == 1, "an old journal remains");
+        ensure!(entries(&own.volume(name))? == folders);
     }
     own.write_and_crash()?;
     own.broker.set("log.durable.journal.dir=");
     own.launch_and_verify()?;
     ensure!(!own.link().is_symlink(), "the journal has not returned");
-    ensure!(entries(&own.volume("first"))? + entries(&own.volume("second"))? == 0);
+    ensure!(entries(&own.volume("first"))? + entries(&own.volume("second"))? == 2);
     own.write_and_crash()?;
     own.launch_and_verify()
 }
@@ -120,8 +121,8 @@ fn wrong_volume(_shared: &str) -> Result<()> {
     own.launch_and_verify()?;
     // After a clean shutdown, the segments have every record.
     own.broker.end(Signal::TERM)?;
-    ensure!(!own.link().is_symlink() && entries(&volume)? == 0);
-    fs::remove_dir(&volume)?;
+    ensure!(!own.link().is_symlink() && entries(&volume)? == 1);
+    fs::remove_dir_all(&volume)?;
     own.launch_and_verify()?;
     let log = fs::read_to_string(own.broker.log())?;
     ensure!(log.contains("has no volume of its own"), "{log}");

@@ -23,7 +23,7 @@ pub use directory::journal::{Journal, JournalError};
 pub use directory::journal_check::JournalFault;
 pub use directory::journal_preparation::Urgency;
 pub use directory::journal_replay::has_unreplayed_journal;
-pub use directory::log_manager::{JournalPlace, LogManager, OpenError, ZAB_DIR};
+pub use directory::log_manager::{LogManager, OpenError, ZAB_DIR};
 pub use directory::replica_store::inventory::LogFolder;
 pub use directory::replica_store::kept::KeptFolder;
 pub use directory::replica_store::losses::{Loss, LossCheckpoint};

@@ -36,7 +36,7 @@ use dohle_coordinator_driver::share_coordinator::ShareCoordinators;
 use dohle_coordinator_driver::share_partitions::SharePartitions;
 use dohle_coordinator_driver::txn_coordinator::TxnCoordinators;
 use dohle_host::wall_clock;
-use dohle_log::{Admitted, JournalPlace, LogConfig, LogManager, ZAB_DIR};
+use dohle_log::{Admitted, LogConfig, LogManager, ZAB_DIR};
 use dohle_metadata_driver::zab_link::duplicates::Duplicates;
 use dohle_metadata_driver::zab_link::{LinkOptions, own_subject};
 use dohle_metadata_driver::zab_peer::{
@@ -186,10 +186,7 @@ fn open_log_dirs(
         other_files: config.log_dirs_allow_other_files,
         lost_metadata: has_others,
     });
-    let logs = logs.with_journals(match config.log_durable_journal_dir.as_str() {
-        "" => JournalPlace::BesideLogs,
-        volume => JournalPlace::Volume(absolute(volume.as_ref())),
-    });
+    let logs = logs.with_journal_dir(&config.log_durable_journal_dir);
     logs.limit_open_files(listeners.files().segments_beside(0));
     logs.check_files()?;
     metadata_repair::run(&logs, &RealStorage, me, has_others, metrics)?;

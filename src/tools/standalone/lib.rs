@@ -72,6 +72,7 @@ impl RecoveredNode {
             other_files: config.log_dirs_allow_other_files,
             lost_metadata: false,
         });
+        let logs = logs.with_journal_dir(&config.log_durable_journal_dir);
         logs.check_files()?;
         logs.restore_identities(&RealStorage, node)?;
         match logs.claim(node, None) {

@@ -212,6 +212,9 @@ impl Flusher {
         if !journal.has_own_volume() {
             return self.monitor.flushes.during(update);
         }
+        if self.segments.is_released() {
+            journal.on_released();
+        }
         let supervisor = self.supervisor.clone();
         disk.sync_pool
             .spawn(move || supervisor.run_until_done("segment-sync", &update));

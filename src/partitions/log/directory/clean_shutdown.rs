@@ -28,7 +28,7 @@ impl LogManager {
         let text = format!("{BEFORE}{}{AFTER}", epoch.unwrap_or(-1));
         let path = dir.path().join(CLEAN_SHUTDOWN);
         write_atomically(&**self.storage(), &path, text.as_bytes())?;
-        if let Err(error) = store.place_journal(None) {
+        if let Err(error) = store.remove_journal_folder() {
             dohle_base::warn!(%error, "cannot remove the links to the journal's volume");
         }
         Ok(())

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use super::journal_entries::Entries;
 use super::journal_preparation::{Urgency, fill};
 use super::journal_replay::{self, JournalContents};
+use super::journal_volume;
 use super::required_files::{GroupId, Mark, RequiredFiles};
 use crate::partition::flush::JournalPart;
 use dohle_base::disk::block_buffer::BlockBuffer;
@@ -102,6 +103,10 @@ pub struct Journal {
     writing: Mutex<Writing>,
     /// The generation of the active file.
     generation: AtomicU64,
+    /// The last generation that overwrites only released entries, according to `on_released`.
+    released_generation: AtomicU64,
+    /// The durable `RequiredFiles::last_generation`.
+    last_generation: AtomicU64,
     /// Logs that have left the directory and may still have entries, with the generation in which they left. Never locked during disk I/O.
     left: Mutex<HashMap<JournalKey, u64>>,
     /// Serializes `log_comes`, so that it does not invalidate the entries of a log that has already returned.
@@ -157,6 +162,8 @@ impl Journal {
                 buffer: budget().charge(Purpose::Storage, 0),
             }),
             generation: AtomicU64::new(generation),
+            released_generation: AtomicU64::new(0),
+            last_generation: AtomicU64::new(u64::MAX),
             left: Mutex::default(),
             coming: Mutex::default(),
             required: Arc::new(Mutex::new(RequiredFiles::new(generation))),
@@ -164,6 +171,12 @@ impl Journal {
     }
 
     pub(super) fn in_folder(self, folder: Option<PathBuf>) -> Self {
+        if folder.is_some() {
+            // The first use of each file overwrites nothing.
+            let last = self.generation.load(Ordering::SeqCst) + 1;
+            self.required.lock().last_generation = Some(last);
+            self.last_generation.store(last, Ordering::SeqCst);
+        }
         Self { folder, ..self }
     }
 
@@ -228,6 +241,27 @@ impl Journal {
     /// Whether a group of this size fits in an empty file.
     pub fn can_hold(&self, parts: usize, bytes: usize) -> bool {
         group_bytes(parts, bytes) <= self.capacity
+    }
+
+    /// Reports that the other file's contents are no longer needed, which the next `marks_update` records. Must not run concurrently with `switch`.
+    pub fn on_released(&self) {
+        let next = self.generation.load(Ordering::SeqCst) + 1;
+        self.released_generation.store(next, Ordering::SeqCst);
+    }
+
+    /// If not, the first write after a `switch` records the release itself, and waits for the log directory's disk.
+    pub fn is_release_recorded(&self) -> bool {
+        self.generation.load(Ordering::SeqCst) < self.last_generation.load(Ordering::SeqCst)
+    }
+
+    /// Durably allows the journal to write `generation`, so that startup recognizes a snapshot of the log directory from before the release.
+    fn record_release(&self, required: &mut RequiredFiles, generation: u64) -> io::Result<()> {
+        if generation > self.last_generation.load(Ordering::SeqCst) {
+            required.last_generation = required.last_generation.max(Some(generation));
+            required.overwrite(&*self.storage, &self.dir)?.sync_data()?;
+            self.last_generation.store(generation, Ordering::SeqCst);
+        }
+        Ok(())
     }
 
     /// Continues at the start of the other file, whose contents are no longer needed.
@@ -327,6 +361,10 @@ impl Journal {
             let before = io::Error::other("an earlier flush failed");
             return Err(JournalError::Sync(before));
         }
+        if writing.generation > self.last_generation.load(Ordering::SeqCst) {
+            self.record_release(&mut self.required.lock(), writing.generation)
+                .map_err(JournalError::Write)?;
+        }
         let position = writing.position();
         let end = position + group_bytes(0, entries.bytes());
         let grows = end > self.capacity && end + SPARE_BYTES as u64 > writing.written_bytes.0;
@@ -355,19 +393,24 @@ impl Journal {
     }
 
     /// Returns the task that notes how far the files are written by now, so that startup recognizes older copies of them. The task writes to the log
-    /// directory, but waits for no sync.
+    /// directory, and waits for a sync only to record the release of a file on another volume.
     pub fn marks_update(self: &Arc<Self>) -> impl Fn() + Send + Sync + use<> {
         let marks = self.writing.try_lock().map(|writing| writing.marks);
         let journal = Arc::clone(self);
         move || {
+            let Some(mut required) = journal.required.try_lock() else {
+                return;
+            };
             if let Some(marks) = marks
-                && let Some(mut required) = journal.required.try_lock()
                 && required.marks != marks
             {
                 required.marks = marks;
                 // The earlier marks stay valid.
                 let _ = required.overwrite(&*journal.storage, &journal.dir);
             }
+            let released = journal.released_generation.load(Ordering::SeqCst);
+            // The next update or the file's first write retries.
+            let _ = journal.record_release(&mut required, released);
         }
     }
 
@@ -422,15 +465,20 @@ impl Journal {
         let (storage, dir) = (Arc::clone(&self.storage), self.dir.clone());
         let capacity = self.capacity.next_multiple_of(BLOCK_BYTES as u64);
         let (required, volume) = (Arc::clone(&self.required), self.volume().to_owned());
+        let has_own_volume = self.has_own_volume();
         move || {
             let file = storage.open(&path(&dir, index), OpenMode::Create)?;
             let length = file.len()?;
             let needed = capacity.saturating_sub(length);
             // Logs can flush without a journal, so it must not take the space that their records need.
-            if storage
-                .space(&volume)
-                .is_ok_and(|space| needed > space.usable / 2)
-            {
+            let lacks_space = || {
+                let space = storage.space(&volume);
+                space.is_ok_and(|space| needed > space.usable / 2)
+            };
+            if has_own_volume && lacks_space() {
+                journal_volume::remove_older(&*storage, &volume);
+            }
+            if lacks_space() {
                 let message = format!(
                     "a journal file would use more than half of the free space in {}. Free some space, or lower log.durable.journal.bytes \
                      and restart the broker",

@@ -25,6 +25,27 @@ pub enum JournalFault {
     Foreign,
     #[error("lacks its latest writes, so it is an old copy or damaged")]
     Stale,
+    #[error(
+        "has overwritten records that this log directory may lack, so the log directory is older than its journal"
+    )]
+    Newer,
+    #[error("is in use by another process, so this log directory is a copy")]
+    InUse,
+    #[error("cannot be read")]
+    Unreadable,
+}
+
+impl JournalFault {
+    pub(super) fn advice(self) -> &'static str {
+        match self {
+            Self::Newer | Self::InUse => {
+                "Mount the current data volume, or set log.durable.journal.dir to a copy of the journal from the same instant as the log directory"
+            }
+            _ => {
+                "Mount its volume or put the file back (if the journal's volume has a new path, set log.durable.journal.dir to it)"
+            }
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -82,6 +103,14 @@ fn inspect(
 
 fn decide(list: &RequiredFiles, found: [Option<FoundFile>; 2]) -> Option<(usize, JournalFault)> {
     let own = list.first_generation..list.first_generation.saturating_add(MAX_GENERATIONS);
+    let is_newer = |file: &Option<FoundFile>| {
+        let reaches = file.and_then(|file| file.reaches).zip(list.last_generation);
+        reaches
+            .is_some_and(|(group, last)| own.contains(&group.generation) && group.generation > last)
+    };
+    if let Some(index) = found.iter().position(is_newer) {
+        return Some((index, JournalFault::Newer));
+    }
     let reached = found.iter().flatten().filter_map(|file| file.reaches);
     let marked = list.marks.iter().flatten().map(|mark| mark.group);
     let generations = reached.chain(marked).map(|group| group.generation);
@@ -128,6 +157,7 @@ mod tests {
         };
         let list = RequiredFiles {
             first_generation: 100,
+            last_generation: Some(104),
             bytes: [4096; 2],
             marks: [mark((102, 5)), mark((103, 7))],
         };
@@ -150,6 +180,7 @@ mod tests {
             ([at(102, 5), file(None, false)], Some((1, Stale))),
             ([at(102, 5), at(99, 9)], Some((1, Foreign))),
             ([at(1 << 62, 0), at(103, 7)], Some((0, Foreign))),
+            ([at(104, 3), at(105, 0)], Some((1, Newer))),
             ([at(102, 5), None], Some((1, Missing))),
         ] {
             assert_eq!(decide(&list, found), expected, "{found:?}");

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use super::checkpoint::CLEAN_SHUTDOWN;
 use super::journal::{ENTRY_HEADER_BYTES, EntryKind, JournalKey, path};
 use super::journal_groups::{Group, Groups, u32_at};
+use super::journal_volume;
 use crate::integrity::{ReplicaAnswer, ReplicaSource};
 use crate::partition::append::AppendError;
 use crate::partition::flush::FlushPoint;
@@ -482,10 +483,15 @@ fn append_missing(log: &mut PartitionLog, bytes: &[u8]) -> io::Result<u64> {
 /// Empties a directory's journal. All its logs must have been flushed to their own files.
 ///
 /// The older file is emptied first, because the newer one may void its entries. While the clean shutdown marker exists, neither is replayed.
+/// A file in a journal folder is left unchanged, and only its link is replaced.
 pub fn discard(storage: &dyn Storage, dir: &Path) -> io::Result<()> {
+    let is_clean = storage.exists(&dir.join(CLEAN_SHUTDOWN));
+    if is_clean {
+        journal_volume::relink(storage, dir, None)?;
+    }
     let mut files = open_files(storage, dir)?;
     if let [(_, first), (_, second)] = files.as_mut_slice()
-        && !storage.exists(&dir.join(CLEAN_SHUTDOWN))
+        && !is_clean
     {
         let (of_first, of_second) = (first.generation(), second.generation());
         if replayed_generation(first, of_second)? > replayed_generation(second, of_first)? {
@@ -493,6 +499,9 @@ pub fn discard(storage: &dyn Storage, dir: &Path) -> io::Result<()> {
         }
     }
     for (path, _) in files {
+        if journal_volume::unlink(storage, &path)? {
+            continue;
+        }
         // Compares nothing, but collects an earlier process's write error, which would fail this start.
         storage.redo_failed_writes(&path, u64::MAX)?;
         let file = storage.open(&path, OpenMode::Write)?;

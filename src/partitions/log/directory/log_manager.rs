@@ -18,6 +18,7 @@ use crate::partition::partition_log::PartitionLog;
 use crate::partition::retention::FilesToDelete;
 use crate::startup::recovery_progress::RecoveryProgress;
 use dohle_base::cold::ColdSort;
+use dohle_base::config::broker::absolute;
 use dohle_base::disk::log_dir::{LogDir, LogDirFailureChannel};
 use dohle_base::disk::log_dir_storage::{LogDirStorage, in_words_at, is_process_limit};
 use dohle_base::disk::storage::{Lock, Space, Storage};
@@ -105,20 +106,10 @@ pub struct LogManager {
     stores: Vec<ReplicaStore>,
     failures: Arc<LogDirFailureChannel>,
     admitted: Admitted,
-    /// `None` leaves the journals where they are, as tools must.
-    journal_place: Option<JournalPlace>,
     /// Held until the process exits.
     _locks: Vec<Box<dyn std::any::Any + Send + Sync>>,
     /// The lock files that this process created.
     new_locks: Vec<PathBuf>,
-}
-
-/// Where `LogManager::load` puts the journals, once it has emptied them.
-#[derive(Debug, Clone)]
-pub enum JournalPlace {
-    BesideLogs,
-    /// An absolute path.
-    Volume(PathBuf),
 }
 
 fn take(storage: &dyn Storage, dir: &Path) -> Result<Lock, OpenError> {
@@ -145,7 +136,6 @@ impl LogManager {
             dirs,
             failures,
             admitted: Admitted::default(),
-            journal_place: None,
             _locks: Vec::new(),
             new_locks: Vec::new(),
         };
@@ -156,8 +146,7 @@ impl LogManager {
             // Bypass failure detection: a path that cannot be locked is not a failed disk.
             locks.push(take(&*plain, dir.path())?);
             new_locks.extend(is_new.then_some(path));
-            let store = logs.store_of(dir.path());
-            store.map_err(OpenError::at(dir.path()))?.lock_journal()
+            Ok(())
         })?;
         (logs._locks, logs.new_locks) = (locks, new_locks);
         Ok(logs)
@@ -251,8 +240,11 @@ impl LogManager {
         self
     }
 
-    pub fn with_journals(mut self, place: JournalPlace) -> Self {
-        self.journal_place = Some(place);
+    /// Applies `log.durable.journal.dir`, which may be empty. `check_files` looks for the journals there, and `load` puts the new ones there.
+    pub fn with_journal_dir(mut self, dir: &str) -> Self {
+        for store in &mut self.stores {
+            store.journal_dir = (!dir.is_empty()).then(|| absolute(Path::new(dir)));
+        }
         self
     }
 
@@ -341,11 +333,7 @@ impl LogManager {
                     .store_of(dir.path())
                     .map_err(OpenError::at(dir.path()))?;
                 let logs = store.load(&opening)?;
-                match &self.journal_place {
-                    Some(JournalPlace::Volume(volume)) => store.place_journal(Some(volume))?,
-                    Some(JournalPlace::BesideLogs) => store.place_journal(None)?,
-                    None => {}
-                }
+                store.place_journal()?;
                 found.extend(logs);
                 Ok(())
             })

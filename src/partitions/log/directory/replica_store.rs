@@ -83,8 +83,10 @@ pub struct ReplicaStore {
     /// The number of logs that have left the directory.
     removals: AtomicU64,
     journal: OnceLock<Arc<Journal>>,
-    /// The folders on other volumes to which the journal's links lead. There is at most one after `place_journal`.
-    journal_folders: Mutex<Vec<JournalFolder>>,
+    /// `log.durable.journal.dir`, as an absolute path.
+    pub(super) journal_dir: Option<PathBuf>,
+    /// The folder to replay, and after `place_journal` the folder to write.
+    journal_folder: Mutex<Option<JournalFolder>>,
     /// The handle for syncing the whole file system, or `None` if that is not possible. It is opened before any write, so that a sync reports every
     /// later error.
     file_system: OnceLock<Option<Arc<dyn FileSystem>>>,
@@ -114,7 +116,8 @@ impl ReplicaStore {
             written: Mutex::default(),
             removals: AtomicU64::new(0),
             journal: OnceLock::new(),
-            journal_folders: Mutex::default(),
+            journal_dir: None,
+            journal_folder: Mutex::default(),
             file_system: OnceLock::new(),
             doomed: Mutex::default(),
             blocked: Mutex::default(),
@@ -150,26 +153,31 @@ impl ReplicaStore {
         let journal = || {
             let storage = Arc::clone(&self.storage);
             let journal = Journal::new(storage, self.path().to_owned(), capacity);
-            let folders = self.journal_folders.lock();
-            Arc::new(journal.in_folder(folders.first().map(|folder| folder.path.clone())))
+            let folder = self.journal_folder.lock();
+            Arc::new(journal.in_folder(folder.as_ref().map(|folder| folder.path.clone())))
         };
         Arc::clone(self.journal.get_or_init(journal))
     }
 
-    pub(super) fn lock_journal(&self) -> Result<(), OpenError> {
-        *self.journal_folders.lock() = JournalFolder::lock_linked(&*self.storage, self.path())?;
-        Ok(())
+    /// Moves the journal to `journal_dir`, or else into the log directory. Call this between `load` and `begin_journal`.
+    pub(super) fn place_journal(&self) -> Result<(), OpenError> {
+        let (storage, dir) = (&*self.storage, self.path());
+        let mut folder = self.journal_folder.lock();
+        if let Some(replayed) = folder.take() {
+            journal_volume::remove_older(storage, &replayed.path);
+        }
+        if let Some(volume) = &self.journal_dir {
+            *folder = JournalFolder::create(storage, volume, &self.dir)?;
+        }
+        journal_volume::relink(storage, dir, folder.as_ref().map(|new| &*new.path))
+            .map_err(OpenError::at(dir))
     }
 
-    /// Moves the journal to `volume`, or else into the log directory. Call this between `load` and `begin_journal`, or after a clean shutdown.
-    pub(super) fn place_journal(&self, volume: Option<&Path>) -> Result<(), OpenError> {
-        let (storage, dir) = (&*self.storage, self.path());
-        let new = volume.map(|volume| JournalFolder::create(storage, volume, &self.dir));
-        let new = new.transpose()?.flatten();
-        journal_volume::relink(storage, dir, new.as_ref().map(|new| &*new.path))
-            .map_err(OpenError::at(dir))?;
-        for old in std::mem::replace(&mut *self.journal_folders.lock(), Vec::from_iter(new)) {
-            old.remove(storage);
+    /// Call this after a clean shutdown.
+    pub(super) fn remove_journal_folder(&self) -> io::Result<()> {
+        journal_volume::relink(&*self.storage, self.path(), None)?;
+        if let Some(folder) = self.journal_folder.lock().take() {
+            folder.remove(&*self.storage);
         }
         Ok(())
     }

@@ -1,17 +1,22 @@
 //! `required.files`: names the journal files that may have the only copy of acknowledged records, so that startup notices their absence.
 //!
 //! A file is listed durably before its first write. The list also has each file's *mark*, a recent group that was durable. Marks are overwritten in
-//! place and never synced, so they can lag, but never lead. The list is deleted once the logs' own files have everything.
+//! place without a sync, so they can lag, but never lead. The list is deleted once the logs' own files have everything.
 //!
-//! The file has `DRF`, the format (1), the journal's first generation, for each file its size and mark, and a CRC-32C. It fits in one sector.
+//! A journal on its own volume can be newer than a snapshot of its log directory. The list then also has the last generation that the journal may
+//! write, which is raised durably between the release of a file and its reuse.
+//!
+//! The file has `DRF`, the format (1), the journal's first generation, for each file its size and mark, the last generation if any, and a CRC-32C.
+//! It fits in one sector.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
 
 use super::checkpoint::{SmallFile, read_small_file};
-use dohle_base::disk::storage::{OpenMode, Storage, write_atomically};
+use dohle_base::disk::storage::{File, OpenMode, Storage, write_atomically};
 
 pub(super) const REQUIRED_FILES: &str = "required.files";
 const MAGIC: &[u8] = b"DRF\x01";
@@ -33,6 +38,8 @@ pub(super) struct Mark {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RequiredFiles {
     pub first_generation: u64,
+    /// A later generation overwrites entries that the logs' own files may lack. `None` if the journal is in the log directory.
+    pub last_generation: Option<u64>,
     /// The prepared size of each file. 0 if the file is not in use.
     pub bytes: [u64; 2],
     pub marks: [Option<Mark>; 2],
@@ -42,6 +49,7 @@ impl RequiredFiles {
     pub fn new(first_generation: u64) -> Self {
         Self {
             first_generation,
+            last_generation: None,
             bytes: [0; 2],
             marks: [None; 2],
         }
@@ -65,10 +73,11 @@ impl RequiredFiles {
         write_atomically(storage, &dir.join(REQUIRED_FILES), &self.encode())
     }
 
-    /// Like `write`, but without a sync, and only if the list exists.
-    pub fn overwrite(&self, storage: &dyn Storage, dir: &Path) -> io::Result<()> {
+    /// Like `write`, but without a sync, and only if the list exists. Returns its file.
+    pub fn overwrite(&self, storage: &dyn Storage, dir: &Path) -> io::Result<Arc<dyn File>> {
         let file = storage.open(&dir.join(REQUIRED_FILES), OpenMode::Write)?;
-        file.write_at(&mut [IoSlice::new(&self.encode())], 0)
+        file.write_at(&mut [IoSlice::new(&self.encode())], 0)?;
+        Ok(file)
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -79,6 +88,9 @@ impl RequiredFiles {
             out.put_u64(mark.map_or(0, |mark| mark.group.generation));
             out.put_u32(mark.map_or(0, |mark| mark.group.number));
             out.put_u64(mark.map_or(0, |mark| mark.position));
+        }
+        if let Some(generation) = self.last_generation {
+            out.put_u64(generation);
         }
         out.put_u32(crc32c::crc32c(&out));
         out
@@ -96,6 +108,8 @@ impl RequiredFiles {
             let position = input.try_get_u64().ok()?;
             *mark = (group.generation > 0).then_some(Mark { group, position });
         }
+        // Without this field, only the four bytes of the CRC remain.
+        list.last_generation = input.try_get_u64().ok();
         (list.encode() == encoded).then_some(list)
     }
 }

@@ -99,7 +99,7 @@ impl Rounds {
         let must_switch = size.exceeds_limit(end);
         if size.exceeds_target(end)
             && self.files.has_other(journal, must_switch)
-            && (must_switch || flusher.segments.is_released())
+            && (must_switch || flusher.segments.is_released() && journal.is_release_recorded())
         {
             let logs = flusher.segments.release(disk)?;
             journal.switch();

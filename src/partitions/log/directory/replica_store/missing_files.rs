@@ -21,6 +21,7 @@ use crate::directory::checkpoint::{CLEAN_SHUTDOWN, read_intact_metadata};
 use crate::directory::journal;
 use crate::directory::journal_check::{self, JournalFault};
 use crate::directory::journal_replay::JournalContents;
+use crate::directory::journal_volume::{self, JournalFolder};
 use crate::directory::log_manager::{LogManager, OpenError, ZAB_DIR};
 use crate::directory::required_files::{REQUIRED_FILES, RequiredFiles};
 use crate::partition::partition_log::remove_files;
@@ -34,9 +35,9 @@ const MAX_NAMED: usize = 20;
 #[derive(Debug, thiserror::Error)]
 pub enum MissingFile {
     #[error(
-        "the journal file {fault}. The broker did not shut down cleanly, so this file may have the only copy of acknowledged records. Mount its \
-         volume or put the file back, and start the node again. If the file is permanently lost, create the empty file {} and start the node: \
-         replicated partitions then recover from other brokers, and the others lose their newest records", .accept.display()
+        "the journal file {fault}. The broker did not shut down cleanly, so this file may have the only copy of acknowledged records. {}, \
+         and start the node again. If the file is permanently lost, create the empty file {} and start the node: \
+         replicated partitions then recover from other brokers, and the others lose their newest records", .fault.advice(), .accept.display()
     )]
     Journal {
         fault: JournalFault,
@@ -84,7 +85,8 @@ impl MissingFile {
 }
 
 impl LogManager {
-    /// Fails with a `MissingFile` in any online directory, and changes no file. `load` calls this too; call it earlier if other code reads the journal first.
+    /// Fails with a `MissingFile` in any online directory, and changes no file but the journal's links. `load` calls this too; call it earlier if other
+    /// code reads the journal first.
     pub fn check_files(&self) -> Result<(), OpenError> {
         for (at, store) in self.stores().iter().enumerate() {
             if !store.dir.is_online() || store.is_checked.load(Ordering::Relaxed) {
@@ -104,6 +106,7 @@ impl LogManager {
     }
 
     fn find_missing(&self, store: &ReplicaStore) -> io::Result<Option<(PathBuf, MissingFile)>> {
+        let folder_fault = store.find_journal_folder()?;
         let all = store.storage.links(store.path())?;
         let dangling = all.iter().filter(|link| link.target.is_none());
         let links = Vec::from_iter(dangling.map(|link| link.name.clone()));
@@ -117,7 +120,11 @@ impl LogManager {
         {
             return Ok(Some((link, MissingFile::SharedTarget { other })));
         }
-        let Some((path, fault)) = store.journal_fault(&links)? else {
+        let fault = match folder_fault {
+            None => store.journal_fault(&links)?,
+            fault => fault,
+        };
+        let Some((path, fault)) = fault else {
             return Ok(None);
         };
         let accept = store.path().join(ACCEPT_LOSS);
@@ -191,6 +198,32 @@ impl LogManager {
 }
 
 impl ReplicaStore {
+    /// After a crash, points the journal's links at the folder to replay. A fault leaves them unchanged, unless the operator has accepted the loss.
+    fn find_journal_folder(&self) -> io::Result<Option<(PathBuf, JournalFault)>> {
+        let (storage, dir) = (&*self.storage, self.path());
+        let linked = journal_volume::linked_folder(storage, dir)?;
+        let Some(linked) = linked.filter(|_| !storage.exists(&dir.join(CLEAN_SHUTDOWN))) else {
+            return Ok(None);
+        };
+        let list = match RequiredFiles::read(storage, dir)? {
+            Some(list) if !self.read_checkpoints()?.is_of_earlier_release() => list,
+            _ => RequiredFiles::new(0),
+        };
+        let volume = self.journal_dir.as_deref();
+        let (folder, fault) = JournalFolder::find(storage, dir, &linked, volume, &list)?;
+        match &fault {
+            Some(_) if !storage.exists(&dir.join(ACCEPT_LOSS)) => {}
+            Some((_, JournalFault::InUse | JournalFault::Unreadable)) => {
+                journal_volume::relink(storage, dir, None)?;
+            }
+            _ => {
+                folder.adopt(storage, dir)?;
+                *self.journal_folder.lock() = Some(folder);
+            }
+        }
+        Ok(fault)
+    }
+
     fn journal_fault(&self, links: &[String]) -> io::Result<Option<(PathBuf, JournalFault)>> {
         let (storage, dir) = (&*self.storage, self.path());
         if storage.exists(&dir.join(CLEAN_SHUTDOWN)) {

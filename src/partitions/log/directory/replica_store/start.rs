@@ -19,6 +19,7 @@ use super::{CheckpointDraft, ReplicaStore};
 use crate::directory::checkpoint::{self, PartitionMetadata};
 use crate::directory::journal;
 use crate::directory::journal_replay::{self, JournalContents};
+use crate::directory::journal_volume;
 use crate::directory::log_manager::OpenError;
 use crate::integrity::manifest::Manifest;
 use crate::integrity::manifest_file::{has_manifest_file, read_manifest};
@@ -291,6 +292,7 @@ impl ReplicaStore {
                     continue;
                 }
                 Named::KnownNonLog => continue,
+                Named::Other if self.is_for_journals(&name) => continue,
                 Named::Other => {
                     others.push(name);
                     continue;
@@ -332,6 +334,13 @@ impl ReplicaStore {
         }
         self.log_ignored(strays, &others);
         Ok(waiting)
+    }
+
+    /// Whether a subdirectory is a journal folder, or contains `log.durable.journal.dir`.
+    fn is_for_journals(&self, name: &str) -> bool {
+        let volume = self.journal_dir.as_ref();
+        journal_volume::parse_name(name).is_some()
+            || volume.is_some_and(|volume| volume.starts_with(self.path().join(name)))
     }
 
     /// Determines the topic that a partition directory belongs to. Returns `None` if it does not, or no longer, belong to any.

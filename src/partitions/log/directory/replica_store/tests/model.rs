@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use crate::directory::replica_store::{CheckpointDraft, CheckpointKind, CutLog, FoundLog};
 use crate::test_log::{config, read_bytes};
-use crate::{JournalPlace, LogConfig, LogManager, OpenError, PartitionLog, RecoveryProgress};
+use crate::{LogConfig, LogManager, OpenError, PartitionLog, RecoveryProgress};
 use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::linking::LinkingStorage;
 use dohle_base::disk::memory::MemStorage;
@@ -167,11 +167,11 @@ fn open(storage: &Arc<dyn Storage>) -> Result<LogManager, OpenError> {
     let storage = Arc::new(LinkingStorage(Arc::clone(storage)));
     let link = Path::new("/a/durable-0.journal");
     let next = match storage.read_link(link).map_err(OpenError::at(link))? {
-        None => JournalPlace::Volume(VOLUMES[0].into()),
-        Some(file) if file.starts_with(VOLUMES[0]) => JournalPlace::Volume(VOLUMES[1].into()),
-        Some(_) => JournalPlace::BesideLogs,
+        None => VOLUMES[0],
+        Some(file) if file.starts_with(VOLUMES[0]) => VOLUMES[1],
+        Some(_) => "",
     };
-    Ok(LogManager::open(storage, dirs)?.with_journals(next))
+    Ok(LogManager::open(storage, dirs)?.with_journal_dir(next))
 }
 
 fn start(storage: &Arc<dyn Storage>) -> (LogManager, Vec<FoundLog>) {

@@ -1,0 +1,275 @@
+//! Starts log directories with the right journal and with wrong ones.
+
+use std::fs;
+use std::sync::Arc;
+
+use super::*;
+use crate::test_log::{append, append_buffered, batch, config};
+use crate::{
+    ACCEPT_LOSS, FoundLog, Journal, LogManager, MissingFile, PartitionLog, RecoveryProgress,
+};
+use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
+use dohle_base::disk::fault::{EIO, EROFS, FaultStorage, Op};
+use dohle_base::disk::linking::LinkingStorage;
+use dohle_base::disk::memory::MemStorage;
+use dohle_base::disk::storage::RealStorage;
+use dohle_base::types::{LeaderEpoch, TopicId, TopicPartition};
+
+const JOURNAL_BYTES: u64 = 1 << 14;
+/// The records that `with_snapshots` has acknowledged at the snapshots, and at its end.
+const OLD_RECORDS: i64 = 4;
+const RECORDS: i64 = 6;
+
+type Started = Result<(LogManager, Vec<FoundLog>), OpenError>;
+
+fn start(storage: Arc<dyn Storage>, dir: &Path, volume: &Path) -> Started {
+    let logs = LogManager::open(storage, vec![dir.to_owned()])?;
+    let logs = logs.with_journal_dir(volume.to_str().unwrap());
+    let found = logs.load(&|_| config(), 1, &RecoveryProgress::default())?;
+    Ok((logs, found))
+}
+
+fn start_in(home: &Path, dir: &str, volume: &str) -> Started {
+    start(Arc::new(RealStorage), &home.join(dir), &home.join(volume))
+}
+
+fn start_on(disk: &Arc<dyn Storage>, volume: &str) -> Started {
+    let storage = Arc::new(LinkingStorage(Arc::clone(disk)));
+    start(storage, Path::new("/d"), Path::new(volume))
+}
+
+/// The log end offset, or the reason for a refusal.
+fn outcome(started: &Started) -> Result<i64, JournalFault> {
+    match started {
+        Ok((_, found)) => Ok(found[0].log.log_end_offset().0),
+        Err(error) => match MissingFile::of(error) {
+            Some(MissingFile::Journal { fault, .. }) => Err(*fault),
+            _ => panic!("{error}"),
+        },
+    }
+}
+
+/// Dropping it is a crash.
+struct Running {
+    _logs: LogManager,
+    log: PartitionLog,
+    journal: Arc<Journal>,
+}
+
+impl Running {
+    /// Has one record in a segment and one in the journal.
+    fn new(started: Started) -> Self {
+        let logs = started.unwrap().0;
+        let (name, id) = (TopicPartition::new("t", 0), uuid::Uuid::from_u128(7));
+        let mut log = logs.stores()[0].make(&name, TopicId(id), config()).unwrap();
+        append(&mut log, &batch(0, 1, 8));
+        log.flush_now().unwrap();
+        let journal = logs.stores()[0].begin_journal(JOURNAL_BYTES);
+        (0..2).for_each(|index| journal.preparation(index, true)().unwrap());
+        let mut running = Self {
+            _logs: logs,
+            log,
+            journal,
+        };
+        running.write();
+        running
+    }
+
+    fn write(&mut self) {
+        append_buffered(&mut self.log, &batch(0, 1, 8), LeaderEpoch(0));
+        let part = self.log.begin_journal(u32::MAX).unwrap().unwrap();
+        self.journal.write(&[&part]).unwrap();
+        self.log.finish_journal(part.up_to);
+        self.journal.marks_update()();
+    }
+
+    fn switch(&mut self) {
+        self.log.flush_now().unwrap();
+        self.journal.switch();
+    }
+}
+
+fn copy(from: &Path, to: &Path) {
+    if let Ok(target) = fs::read_link(from) {
+        std::os::unix::fs::symlink(target, to).unwrap();
+    } else if from.is_dir() {
+        fs::create_dir(to).unwrap();
+        for entry in fs::read_dir(from).unwrap().flatten() {
+            copy(&entry.path(), &to.join(entry.file_name()));
+        }
+    } else {
+        fs::copy(from, to).unwrap();
+    }
+}
+
+/// Runs in `d` and `j`, and leaves snapshots of one instant in `d.old` and `j.old`.
+fn with_snapshots(home: &Path, reuses_file: bool) -> Running {
+    let mut running = Running::new(start_in(home, "d", "j"));
+    (0..2).for_each(|_| running.write());
+    copy(&home.join("d"), &home.join("d.old"));
+    copy(&home.join("j"), &home.join("j.old"));
+    for _ in 0..2 {
+        if reuses_file {
+            running.switch();
+        }
+        running.write();
+    }
+    running
+}
+
+/// The renames that set up a volume, and the directory in the option.
+type Mount = (&'static [(&'static str, &'static str)], &'static str);
+
+#[test]
+fn a_start_has_all_records_or_fails_and_never_spoils_the_right_volumes() {
+    use JournalFault::{Missing, Newer, Stale};
+    // Current, old, and copied to another path.
+    let data: [Mount; 3] = [
+        (&[], "d"),
+        (&[("d", "d.right"), ("d.old", "d")], "d"),
+        (&[], "d.old"),
+    ];
+    // The same, then moved and absent.
+    let journals: [Mount; 5] = [
+        (&[], "j"),
+        (&[("j", "j.right"), ("j.old", "j")], "j"),
+        (&[], "j.old"),
+        (&[("j", "k")], "k"),
+        (&[("j", "j.right")], "j"),
+    ];
+    for reuses_file in [false, true] {
+        let (all, old) = (Ok(RECORDS), Ok(OLD_RECORDS));
+        let (later, own) = match reuses_file {
+            true => (Err(Newer), old),
+            false => (all, all),
+        };
+        let table = [
+            [all, Err(Stale), all, all, Err(Missing)],
+            [later, old, own, later, Err(Missing)],
+            [later, old, old, later, Err(Missing)],
+        ];
+        for (row, column) in (0..3).flat_map(|row| (0..5).map(move |column| (row, column))) {
+            let (data, journal) = (data[row], journals[column]);
+            let case = format!("{data:?} {journal:?} {reuses_file}");
+            let home = tempfile::tempdir().unwrap();
+            let home = home.path();
+            let rename = |from: &str, to: &str| fs::rename(home.join(from), home.join(to)).unwrap();
+            drop(with_snapshots(home, reuses_file));
+            let renames = [data.0, journal.0].concat();
+            renames.iter().for_each(|&(from, to)| rename(from, to));
+            let started = start_in(home, data.1, journal.1);
+            assert_eq!(outcome(&started), table[row][column], "{case}");
+            if let Some((logs, _)) = started.ok().filter(|_| row > 0) {
+                logs.mark_clean(&logs.dirs()[0], None).unwrap();
+            }
+            renames
+                .iter()
+                .rev()
+                .for_each(|&(to, from)| rename(from, to));
+            assert_eq!(outcome(&start_in(home, "d", "j")), all, "{case}");
+        }
+    }
+}
+
+#[test]
+fn a_copy_does_not_read_the_journal_of_a_running_broker() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    let running = with_snapshots(home, false);
+    copy(&home.join("d.old"), &home.join("d.copy"));
+    assert_eq!(outcome(&start_in(home, "d.old", "j.old")), Ok(OLD_RECORDS));
+    let start = || outcome(&start_in(home, "d.copy", "j"));
+    assert_eq!(start(), Err(JournalFault::InUse));
+    fs::write(home.join("d.copy").join(ACCEPT_LOSS), "").unwrap();
+    // The second start deletes older folders.
+    assert!(start().is_ok());
+    drop(running);
+    assert!(start().is_ok());
+    assert_eq!(outcome(&start_in(home, "d", "j")), Ok(RECORDS));
+}
+
+#[test]
+fn a_snapshot_of_an_earlier_run_leaves_the_current_journal_alone() {
+    let home = tempfile::tempdir().unwrap();
+    let home = home.path();
+    drop(with_snapshots(home, false));
+    drop(start_in(home, "d", "j").unwrap());
+    let current = linked_folder(&RealStorage, &home.join("d")).unwrap();
+    fs::rename(home.join("d"), home.join("d.right")).unwrap();
+    fs::rename(home.join("d.old"), home.join("d")).unwrap();
+    drop(start_in(home, "d", "j").unwrap());
+    assert!(current.unwrap().exists());
+}
+
+#[test]
+fn a_power_failure_never_makes_the_log_directory_older_than_its_journal() {
+    let files = CrashStorage::default();
+    let disk: Arc<dyn Storage> = Arc::new(files.clone());
+    let mut running = Running::new(start_on(&disk, "/j"));
+    for (round, records) in (0..4).zip(2..) {
+        let first = files.steps();
+        // Otherwise, the write records the release.
+        if round % 2 == 0 {
+            running.log.flush_now().unwrap();
+            running.journal.on_released();
+            running.journal.marks_update()();
+            assert!(running.journal.is_release_recorded());
+        }
+        running.switch();
+        running.write();
+        for steps in first..=files.steps() {
+            let seeded = CrashOutcome::Seed(steps as u64 * 7919);
+            for survives in [CrashOutcome::Nothing, CrashOutcome::Everything, seeded] {
+                let left: Arc<dyn Storage> = Arc::new(files.after_crash(steps, survives));
+                let end = outcome(&start_on(&left, "/j"));
+                assert!(end.is_ok_and(|end| end >= records), "{steps}: {end:?}");
+            }
+        }
+    }
+}
+
+fn crashed() -> (FaultStorage, Arc<dyn Storage>) {
+    let faults = FaultStorage::new(Arc::new(MemStorage::default()));
+    let disk: Arc<dyn Storage> = Arc::new(faults.clone());
+    drop(Running::new(start_on(&disk, "/j")));
+    (faults, disk)
+}
+
+#[test]
+fn a_read_only_volume_is_replayed_and_a_failed_one_can_be_abandoned() {
+    for volume in ["", "/k"] {
+        let (faults, disk) = crashed();
+        for op in Op::ALL {
+            if !matches!(op, Op::Open | Op::List | Op::Len | Op::Read) {
+                faults.fail("/j", op, EROFS);
+            }
+        }
+        assert_eq!(outcome(&start_on(&disk, volume)), Ok(2));
+
+        let (faults, disk) = crashed();
+        for op in Op::ALL {
+            faults.fail("/j", op, EIO);
+        }
+        let refused = outcome(&start_on(&disk, volume));
+        assert_eq!(refused, Err(JournalFault::Unreadable));
+        write_atomically(&*disk, &Path::new("/d").join(ACCEPT_LOSS), b"").unwrap();
+        let (logs, _) = start_on(&disk, volume).unwrap();
+        assert!(logs.stores()[0].accepted_loss().is_some());
+    }
+}
+
+#[test]
+fn one_replayed_folder_is_kept_until_its_space_is_needed() {
+    let (faults, disk) = crashed();
+    let folders = || disk.list(Path::new("/j")).unwrap().len();
+    for _ in 0..3 {
+        drop(start_on(&disk, "/j").unwrap());
+        assert_eq!(folders(), 2);
+    }
+    let (logs, _) = start_on(&disk, "/j").unwrap();
+    faults.set_space(1 << 20, JOURNAL_BYTES);
+    let journal = logs.stores()[0].begin_journal(JOURNAL_BYTES);
+    // The test disk reports the same free space afterward.
+    journal.preparation(0, true)().unwrap_err();
+    assert_eq!(folders(), 1);
+}
