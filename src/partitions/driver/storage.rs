@@ -2,6 +2,7 @@
 
 pub mod checkpoints;
 pub mod cold_reads;
+pub(crate) mod damage_query;
 pub mod deletion_clock;
 pub mod descriptor_budget;
 pub mod directory_assignments;

@@ -6,18 +6,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
-
+use super::damage_query::{damage_in, damage_request};
 use super::repairs::status::damaged_replicas;
 use crate::Replicas;
-use crate::partition::Partition;
 use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::command::{ApiError, Reassignment};
 use dohle_controller::image::MetadataImage;
-use dohle_explain::damage::{DamagedReplica, RepairState, TAG};
-use dohle_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use dohle_explain::damage::{DamagedReplica, RepairState};
 
 /// A broker that does not respond within this time is assumed to have no damage.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,20 +49,6 @@ impl Replicas {
             tokio::time::timeout(RESPONSE_TIMEOUT, self.cluster.call_broker(broker, &request));
         damage_in(&response.await.ok()?.ok()?)
     }
-}
-
-pub(crate) fn damage_request() -> DescribeClusterRequest {
-    DescribeClusterRequest::default().with_unknown_tagged_field(TAG, Bytes::new())
-}
-
-pub(crate) fn damage_in(response: &DescribeClusterResponse) -> Option<Vec<DamagedReplica>> {
-    serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
-}
-
-/// Whether a broker that reports `damaged` has all records of its replica of `partition`.
-pub(crate) fn is_intact(damaged: &[DamagedReplica], partition: &Partition) -> bool {
-    let (topic, index) = (&*partition.topic, partition.index.0);
-    !(damaged.iter()).any(|own| own.topic == topic && own.partition == index && own.lacks_records())
 }
 
 /// The target replicas, if the reassignment removes some and adds none.

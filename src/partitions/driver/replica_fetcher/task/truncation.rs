@@ -13,7 +13,7 @@ use crate::partition::Partition;
 use crate::partition::following::FollowError;
 use crate::remote_log::{EARLIER_BATCHES_TAG, PRODUCERS_TAG};
 use crate::storage::checkpoints::Beginning;
-use crate::storage::repair_guard::{damage_in, damage_request, is_intact};
+use crate::storage::damage_query::{damage_in, damage_request, is_intact};
 use dohle_base::types::{LeaderEpoch, Offset, TopicPartition};
 use dohle_explain::damage::DamagedReplica;
 use dohle_host::task::spawn_blocking;

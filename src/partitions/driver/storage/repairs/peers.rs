@@ -15,7 +15,7 @@ use super::backup::Backup;
 use super::remote_tier::{self, REMOTE_TIER};
 use crate::Replicas;
 use crate::partition::Partition;
-use crate::storage::repair_guard;
+use crate::storage::damage_query;
 use crate::storage::repair_signals::SUSPECTED_GAP;
 use dohle_base::cold::ColdSort;
 use dohle_base::error::ErrorCode;
@@ -133,7 +133,7 @@ impl ReplicaSource for Peers<'_> {
             return Some(false);
         }
         let damaged = self.runtime.block_on(self.replicas.damage_on(replica))?;
-        Some(repair_guard::is_intact(&damaged, self.partition))
+        Some(damage_query::is_intact(&damaged, self.partition))
     }
 
     fn high_watermark(&self, replica: NodeId, log_start: Offset) -> Option<Offset> {
