@@ -192,7 +192,8 @@ impl DamagedReplica {
             RepairState::Waiting(_) if self.held.as_ref().is_some_and(|held| !held.is_empty()) => {
                 format!(
                     "start or reconnect any unreachable broker. If an out-of-sync replica is stuck at the damage, run \
-                 `dohle log skip --topic {topic} --partition {partition}` on the leader, which keeps the records that this replica has"
+                 `dohle log skip --topic {topic} --partition {partition}` on the leader, which keeps the records that the stuck replica has. \
+                 If that replica has an old copy of a compacted log, it cannot catch up: restore the file from a backup, or add --offsets"
                 )
             }
             RepairState::Waiting(_) => {

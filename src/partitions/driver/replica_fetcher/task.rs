@@ -260,7 +260,7 @@ impl Task {
 
     /// Must not run while a fetch is in progress, because that fetch's records would be appended after a gap.
     async fn recopy(&mut self) {
-        // The repair asks again for the logs that must wait.
+        // A log that is omitted here is queued again by its next repair attempt.
         let damage = self.leader_damage().await;
         self.to_recopy
             .retain(|log| truncation::may_recopy(damage.as_deref(), log));

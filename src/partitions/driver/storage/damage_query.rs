@@ -1,4 +1,4 @@
-//! Asks another broker for its damaged replicas, in a tagged field of DescribeCluster.
+//! Queries another broker for its damaged replicas, in a tagged field of DescribeCluster.
 
 use bytes::Bytes;
 

@@ -249,7 +249,7 @@ impl Journal {
         self.released_generation.store(next, Ordering::SeqCst);
     }
 
-    /// If not, the first write after a `switch` records the release itself, and waits for the log directory's disk.
+    /// Whether the other file's release is durable. Otherwise, the first write after a `switch` records it, and waits for the log directory's disk.
     pub fn is_release_recorded(&self) -> bool {
         self.generation.load(Ordering::SeqCst) < self.last_generation.load(Ordering::SeqCst)
     }

@@ -28,7 +28,7 @@ use dohle_base::disk::{LogDir, is_disk_full, is_process_limit};
 const PREFIX: &str = "dohle-";
 const SUFFIX: &str = ".journal";
 const LOCK: &str = ".lock";
-/// Has the path of the log directory.
+/// Contains the path of the log directory that created the folder.
 const OWNER: &str = "log-directory";
 
 /// The cause of an `OpenError::Io`. It stops the start, and takes no log directory offline.
