@@ -3,7 +3,8 @@
 //! This blocks on the disk, so it runs on a blocking thread. No fetch is in flight meanwhile.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::Instant;
 
 use bytes::Bytes;
 
@@ -16,6 +17,7 @@ use crate::storage::checkpoints::Beginning;
 use crate::storage::damage_query::{damage_in, damage_request, is_intact};
 use dohle_base::types::{LeaderEpoch, Offset, TopicPartition};
 use dohle_explain::damage::DamagedReplica;
+use dohle_host::log_limit::LogLimit;
 use dohle_host::task::spawn_blocking;
 use dohle_host::{monotonic_clock, wall_clock};
 use dohle_partition_logic::diverging::LeadersEpoch;
@@ -31,7 +33,14 @@ type RestartPoints = (Vec<Beginning>, HashMap<FollowedPartition, Bytes>);
 
 /// A follower may have the only intact copy of the leader's damaged records, and could not fetch them again.
 pub(super) fn may_recopy(leader_damage: Option<&[DamagedReplica]>, partition: &Partition) -> bool {
-    leader_damage.is_some_and(|damaged| is_intact(damaged, partition))
+    static LINES: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
+    let is_damaged = leader_damage.map(|damaged| !is_intact(damaged, partition));
+    if is_damaged == Some(true)
+        && let Some(unlogged) = LINES.admit(Instant::now())
+    {
+        dohle_base::warn!(%partition, unlogged, "the leader's log is damaged; keeping this replica's log instead of copying it again");
+    }
+    is_damaged == Some(false)
 }
 
 impl Task {
