@@ -38,7 +38,7 @@ pub(crate) fn warn_of_shared_journal_volume(config: &BrokerConfig) {
     if let Some(own) = device(journal.as_ref())
         && let Some(other) = others.find(|dir| device(dir) == Some(own))
     {
-        dohle_base::warn!(journal, other = %other.display(), "{JOURNAL} has no volume of its own; check that its volume is mounted");
+        dohle_base::warn!(%journal, other = %other.display(), "{JOURNAL} has no volume of its own; check that its volume is mounted");
     }
 }
 

@@ -211,6 +211,19 @@ pub(super) fn remove_older(storage: &dyn Storage, folder: &Path) {
     }
 }
 
+/// A folder that the same log directory has used after `folder`. A directory that still links to `folder` is then a snapshot from an earlier run.
+pub(super) fn used_later(storage: &dyn Storage, folder: &Path) -> Option<PathBuf> {
+    let (id, own) = parse_name(folder.file_name()?.to_str()?)?;
+    let dir = owner(storage, folder).ok()??;
+    let is_used = |later: &Path| {
+        let file = storage.open(&path(later, 0), OpenMode::Read);
+        file.and_then(|file| file.len()).is_ok_and(|len| len > 0)
+            && owner(storage, later).is_ok_and(|owner| owner.as_ref() == Some(&dir))
+    };
+    let mut folders = folders_in(storage, folder.parent()?, id).ok()?.into_iter();
+    folders.find_map(|(number, later)| (number > own && is_used(&later)).then_some(later))
+}
+
 /// The log directory that created a folder.
 fn owner(storage: &dyn Storage, folder: &Path) -> io::Result<Option<PathBuf>> {
     match read_small_file(storage, &folder.join(OWNER))? {

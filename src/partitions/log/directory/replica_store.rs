@@ -164,6 +164,9 @@ impl ReplicaStore {
         let (storage, dir) = (&*self.storage, self.path());
         let mut folder = self.journal_folder.lock();
         if let Some(replayed) = folder.take() {
+            if let Some(later) = journal_volume::used_later(storage, &replayed.path) {
+                dohle_base::warn!(dir = %dir.display(), journal = %later.display(), "found the journal of a later run; this log directory lacks that run's records. If the wrong data volume is mounted, stop the broker and mount the right one");
+            }
             journal_volume::remove_older(storage, &replayed.path);
         }
         if let Some(volume) = &self.journal_dir {

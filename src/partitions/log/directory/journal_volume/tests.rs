@@ -193,8 +193,17 @@ fn a_snapshot_of_an_earlier_run_leaves_the_current_journal_alone() {
     let home = tempfile::tempdir().unwrap();
     let home = home.path();
     drop(with_snapshots(home, false));
-    drop(start_in(home, "d", "j").unwrap());
-    let current = linked_folder(&RealStorage, &home.join("d")).unwrap();
+    let linked = || linked_folder(&RealStorage, &home.join("d")).unwrap();
+    let earlier = linked().unwrap();
+    let (logs, found) = start_in(home, "d", "j").unwrap();
+    assert_eq!(used_later(&RealStorage, &earlier), None);
+    logs.stores()[0]
+        .begin_journal(JOURNAL_BYTES)
+        .preparation(0, true)()
+    .unwrap();
+    drop((logs, found));
+    let current = linked();
+    assert_eq!(used_later(&RealStorage, &earlier), current);
     fs::rename(home.join("d"), home.join("d.right")).unwrap();
     fs::rename(home.join("d.old"), home.join("d")).unwrap();
     drop(start_in(home, "d", "j").unwrap());
