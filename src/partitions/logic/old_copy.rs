@@ -99,6 +99,8 @@ pub enum Action {
     Append,
     /// Report a loss, and append nothing until the controller no longer relies on this log.
     Leave,
+    /// Keep the log as it is, because an unconfirmed leader may need it.
+    Wait,
     /// Save the log as a stray, and fetch from the leader's log start offset.
     Recopy,
 }
@@ -127,10 +129,12 @@ impl CopyCheck {
         })
     }
 
+    /// A stale log is never continued. After a restart or in a repair, only its short length reveals it.
     pub fn action(self, assignment: &Assignment) -> Action {
-        // An unconfirmed leader may need this replica's log.
-        if self != Self::Stale || assignment.is_unconfirmed() {
+        if self != Self::Stale {
             Action::Append
+        } else if assignment.is_unconfirmed() {
+            Action::Wait
         } else if assignment.is_electable() {
             Action::Leave
         } else {
@@ -192,11 +196,8 @@ mod tests {
             (Membership::OutOfSync, CommitRule::Isr, Action::Recopy),
             (Membership::InSync, CommitRule::Isr, Action::Leave),
             (Membership::Eligible, CommitRule::QuorumSet, Action::Leave),
-            (
-                Membership::OutOfSync,
-                CommitRule::Unconfirmed,
-                Action::Append,
-            ),
+            (Membership::OutOfSync, CommitRule::Unconfirmed, Action::Wait),
+            (Membership::InSync, CommitRule::Unconfirmed, Action::Wait),
         ] {
             let assignment = Assignment {
                 membership,

@@ -86,7 +86,7 @@ impl Partition {
                 state.give_up_copy()?;
                 self.schedule_report(state);
             }
-            Action::Leave | Action::Recopy => {}
+            Action::Leave | Action::Wait | Action::Recopy => {}
         }
         Err(FollowError::Stale)
     }
