@@ -1,7 +1,8 @@
 //! Brokers that return with missing, unneeded or outdated files.
 
 use std::fs;
-use std::path::Path;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 
 use dohle::Embedded;
 use dohle_base::types::{NodeId, Offset, PartitionId};
@@ -142,13 +143,13 @@ fn explain_names_a_rollback_of_the_metadata() {
     assert_eq!(strays(&cluster, 1).len(), 1);
 }
 
-#[test]
-fn an_old_copy_revives_no_deleted_key() {
+/// Broker 3 is stopped, and has an old copy of `t` with a key whose tombstone has expired.
+fn with_old_copy() -> Embedded {
     let mut cluster = three_brokers();
     let configs = [("cleanup.policy", "compact"), ("delete.retention.ms", "0")];
     cluster.control().create_topic("t", 1, &configs).unwrap();
     put(&cluster, "a", Some("1"));
-    put(&cluster, "b", Some("1"));
+    put(&cluster, "b", Some("precious"));
     cluster.stop(3).unwrap();
     let folder = dir_of(&cluster, 3).join("t-0");
     let files = fs::read_dir(&folder)
@@ -166,6 +167,42 @@ fn an_old_copy_revives_no_deleted_key() {
     for (bytes, path) in old {
         fs::write(path, bytes).unwrap();
     }
+    cluster
+}
+
+/// The segment of `t` with the value of the key `b`, and its position.
+fn find_precious(dir: &Path) -> Option<(PathBuf, usize)> {
+    let files = fs::read_dir(dir.join("t-0")).unwrap();
+    let mut paths = files.map(|entry| entry.unwrap().path());
+    paths.find_map(|path| {
+        let is_segment = path.extension().is_some_and(|suffix| suffix == "log");
+        let bytes = fs::read(&path).ok().filter(|_| is_segment)?;
+        Some((path, bytes.windows(8).position(|text| text == b"precious")?))
+    })
+}
+
+#[test]
+fn an_old_copy_stays_while_it_has_the_only_intact_record() {
+    let mut cluster = with_old_copy();
+    for broker in [1, 2] {
+        cluster.stop(broker).unwrap();
+        let (path, position) = find_precious(dir_of(&cluster, broker)).unwrap();
+        let file = fs::File::options().write(true).open(path).unwrap();
+        let modified = file.metadata().unwrap().modified().unwrap();
+        file.write_all_at(b"x", position as u64).unwrap();
+        file.set_modified(modified).unwrap();
+        cluster.restart(broker).unwrap();
+    }
+    cluster.restart(3).unwrap();
+    let is_found = || Ok(explain(&cluster).contains("is damaged"));
+    wait::soon("the leader finds its damage", is_found).unwrap();
+    assert_eq!(strays(&cluster, 3), [""; 0]);
+    assert!(find_precious(dir_of(&cluster, 3)).is_some());
+}
+
+#[test]
+fn an_old_copy_revives_no_deleted_key() {
+    let mut cluster = with_old_copy();
     cluster.restart(3).unwrap();
     cluster.control().move_leader("t", 0, Some(3)).unwrap();
     let records = cluster.control().records("t", 2).unwrap().into_iter();

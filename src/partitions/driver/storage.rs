@@ -17,6 +17,7 @@ pub mod log_dirs;
 pub(crate) mod log_shutdown;
 pub mod maintenance;
 mod mover_thread;
+pub(crate) mod repair_fetch;
 pub(crate) mod repair_guard;
 pub(crate) mod repair_signals;
 pub mod repairs;

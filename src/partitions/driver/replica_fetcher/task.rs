@@ -4,6 +4,7 @@
 //! (`dohle_partition_logic::flush_pipeline`). `dohle_partition_logic::fetcher` builds the requests, and the partitions append the records. Adding a partition
 //! interrupts a waiting fetch (`dohle_partition_logic::fetch_interrupt`), because that partition's producers are waiting for this replica.
 
+mod leader_reads;
 mod response;
 mod truncation;
 
@@ -16,6 +17,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
+use self::leader_reads::LeaderReads;
 use super::log_starts::UnstoredStarts;
 use super::{Change, FetcherParts, Table, TaskId};
 use crate::change_feed::ChangeFeed;
@@ -69,6 +71,7 @@ pub(super) struct Task {
     unreachable: bool,
     /// Partitions whose logs must be truncated at the damaged range before the next fetch.
     to_recopy: Vec<Arc<Partition>>,
+    leader_reads: LeaderReads,
     unstored_starts: Arc<UnstoredStarts>,
 }
 
@@ -96,6 +99,7 @@ impl Task {
             interrupts: InterruptSupport::Unknown,
             unreachable: false,
             to_recopy: Vec::new(),
+            leader_reads: LeaderReads::default(),
             unstored_starts: Arc::default(),
         }
     }
@@ -209,6 +213,7 @@ impl Task {
                 }
                 self.pipeline.forget(key);
                 self.fetcher.unfollow(key);
+                self.leader_reads.forget(key);
                 self.to_recopy
                     .retain(|log| (log.topic_id, log.index) != key);
             }

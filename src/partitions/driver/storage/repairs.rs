@@ -21,9 +21,10 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
 use self::peers::Peers;
-pub use self::peers::REPAIR_REPLICA_ID;
 #[cfg(any(test, feature = "test-hooks"))]
 pub use self::peers::answer_of;
+pub use super::repair_fetch::REPAIR_REPLICA_ID;
+use super::repair_fetch::{FETCH_BYTES, FIRST_FETCH_BYTES};
 use super::repair_signals::RepairSignals;
 use crate::Replicas;
 use crate::partition::Partition;
@@ -85,11 +86,11 @@ pub(crate) fn repair(
         runtime,
         partition,
         backup: backup::Backup::of(replicas, runtime, partition),
-        fetch_bytes: peers::FIRST_FETCH_BYTES.into(),
+        fetch_bytes: FIRST_FETCH_BYTES.into(),
     };
     // A response from another replica, the read and write buffers, and the new segment's indexes.
     let indexes = partition.with_log(|log| log.config().index_build_bytes(log.size_bytes()));
-    let _memory = budget().charge(Purpose::Storage, 2 * peers::FETCH_BYTES as usize + indexes);
+    let _memory = budget().charge(Purpose::Storage, 2 * FETCH_BYTES as usize + indexes);
     let incarnation = || partition.with_log(|log| log.metadata());
     let before = incarnation();
     let skipped = partition.repair(replicas.partitions.logs(), &peers, skip);

@@ -126,11 +126,21 @@ impl Task {
     /// See `Partition::discard_old_copy`.
     pub(super) async fn discard_old_copies(&mut self, mut copies: Vec<Beginning>) {
         let damage = self.leader_damage().await;
-        let must_wait = |copy: &mut Beginning| !may_recopy(damage.as_deref(), &copy.partition);
-        for Beginning { partition, .. } in copies.extract_if(.., must_wait) {
-            let key = (partition.topic_id, partition.index);
+        let mut unread = Vec::new();
+        for copy in std::mem::take(&mut copies) {
+            let key = (copy.partition.topic_id, copy.partition.index);
+            let is_read = self.leader_reads.take_proof(&copy);
+            match may_recopy(damage.as_deref(), &copy.partition) {
+                true if is_read => {
+                    copies.push(copy);
+                    continue;
+                }
+                true => unread.push(copy),
+                false => {}
+            }
             self.fetcher.refused(key, monotonic_clock());
         }
+        self.leader_reads.start(unread, self.connect(0));
         let partitions = Arc::clone(&self.parts.partitions);
         let discarded = spawn_blocking(move || {
             let (mut positions, mut logs) = (Vec::new(), Vec::new());

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::peers::FETCH_BYTES;
 use crate::Replicas;
 use crate::partition::{Isolation, Partition, ReadRequest};
 use crate::remote_log::{RemoteRange, RemoteRead};
+use crate::storage::repair_fetch::FETCH_BYTES;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, Offset};
