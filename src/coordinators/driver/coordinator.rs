@@ -82,6 +82,9 @@ pub trait ShardMachine:
     /// Sets the latest time by which the next scan may expire entries.
     fn set_deletion_time(_soft: &mut Self::Soft, _time: TimestampMs) {}
 
+    /// Sets the retention for the next scan. A running broker can be held to the other brokers' longer retention.
+    fn set_retention(_soft: &mut Self::Soft, _config: &BrokerConfig) {}
+
     /// An estimate of the state's memory. The driver calls this after every decision, so it must use running totals.
     fn size_bytes(_hard: &Self::Hard, _soft: &Self::Soft) -> usize {
         0

@@ -40,6 +40,10 @@ use dohle_host::long_work;
 use dohle_partition_driver::partitions::Partitions;
 use dohle_protocol::compression::Compression;
 
+fn offsets_retention_ms(config: &BrokerConfig) -> i64 {
+    i64::from(config.offsets_retention_minutes) * 60_000
+}
+
 impl ShardMachine for GroupCoordinator {
     type Request = Request;
 
@@ -51,7 +55,7 @@ impl ShardMachine for GroupCoordinator {
             initial_rebalance_delay_ms: config.group_initial_rebalance_delay_ms,
             max_size: at_least_0(config.group_max_size),
             offset_metadata_max_bytes: at_least_0(config.offset_metadata_max_bytes),
-            offsets_retention_ms: i64::from(config.offsets_retention_minutes) * 60_000,
+            offsets_retention_ms: offsets_retention_ms(config),
             offsets_retention_check_interval_ms: config.offsets_retention_check_interval_ms,
             consumer: ConsumerGroupConfig::of_broker(config),
             share: ShareGroupConfig::of_broker(config),
@@ -136,6 +140,13 @@ impl ShardMachine for GroupCoordinator {
 
     fn set_deletion_time(soft: &mut GroupCoordinatorShard, time: TimestampMs) {
         soft.deletion_time = time;
+    }
+
+    fn set_retention(soft: &mut GroupCoordinatorShard, config: &BrokerConfig) {
+        let retention_ms = offsets_retention_ms(config);
+        if soft.config.offsets_retention_ms != retention_ms {
+            Arc::make_mut(&mut soft.config).offsets_retention_ms = retention_ms;
+        }
     }
 
     /// A tombstone for the offset of a topic with an empty name, which cannot exist.

@@ -119,6 +119,13 @@ impl ShardMachine for TxnCoordinator {
         soft.deletion_time = time;
     }
 
+    fn set_retention(soft: &mut TxnCoordinatorShard, config: &BrokerConfig) {
+        let expiration_ms = i64::from(config.transactional_id_expiration_ms);
+        if soft.config.id_expiration_ms != expiration_ms {
+            Arc::make_mut(&mut soft.config).id_expiration_ms = expiration_ms;
+        }
+    }
+
     /// A tombstone for the empty transactional id, which no transaction has.
     fn nothing() -> Record {
         Record {

@@ -42,7 +42,7 @@ struct Waiting {
 /// The soft state.
 #[derive(Debug, Clone)]
 pub struct TxnCoordinatorShard {
-    config: Arc<TxnConfig>,
+    pub config: Arc<TxnConfig>,
     transaction_version: i16,
     timers: Timers<TimerKey>,
     /// Each transactional id's previous epoch, if it belonged to the same producer. The producer may have missed the epoch bump.

@@ -582,6 +582,9 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         if let Some(time) = self.log.deletion_time() {
             M::set_deletion_time(&mut state.soft, time);
         }
+        if let Some(config) = self.config.get() {
+            M::set_retention(&mut state.soft, &config.load());
+        }
         let sole_for = self.log.sole_for();
         let sole_since = sole_for.map(|time| now.tick.minus(time));
         while !state.unloaded

@@ -554,3 +554,29 @@ async fn only_finished_transactional_ids_older_than_a_day_expire_early() {
         assert!(pool.level().used_bytes < before);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_expiry_scan_uses_the_current_retention() {
+    use dohle_txn::{TransactionMetadata, TxnCoordinator, TxnCoordinatorState};
+    let config = |ms: &str| {
+        let options = [format!("transactional.id.expiration.ms={ms}")];
+        Arc::new(dohle_base::config::load(None, &options).unwrap())
+    };
+    let (short, long) = (config("1000"), config("604800000"));
+    let mut hard = TxnCoordinatorState::default();
+    let used = TimestampMs(dohle_host::wall_clock().0 - 3_600_000);
+    hard.replay(&dohle_txn::records::Record {
+        transactional_id: "job".into(),
+        value: Some(TransactionMetadata::new(ProducerId(1), i32::MAX, used)),
+        transaction_version: 0,
+    });
+    let (options, log) = (TxnCoordinator::options(&short), Arc::<FakeLog>::default());
+    let soft = TxnCoordinator::begin(&short, LeaderEpoch(0));
+    let shard = RunningShard::<TxnCoordinator, _>::start(log, options, hard, soft);
+    let live = Arc::clone(shard.config.get_or_init(Arc::default));
+    for (config, remaining) in [(long, 1), (short, 0)] {
+        live.store(config);
+        tokio::time::sleep(Duration::from_secs(2 * 3600)).await;
+        assert_eq!(shard.look(|hard, _| hard.iter().count()), remaining);
+    }
+}
