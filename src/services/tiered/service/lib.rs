@@ -22,6 +22,7 @@ pub mod problem;
 mod query;
 mod reader;
 pub mod restore;
+mod sharing;
 pub mod status;
 mod store;
 mod supervisor;
@@ -126,6 +127,7 @@ impl Service for TieredStorage {
         hooks.on_query(RestoreQueries(Arc::clone(&self.restores)));
         hooks.on_peer_request(Arc::clone(&self.backup_requests));
         hooks.on_peer_request(Arc::new(TopicLookup));
+        hooks.on_peer_request(Arc::new(sharing::ProbeReader(Arc::clone(&self.reader))));
         hooks.on_peer_request(Arc::new(kept::requests::KeptHandler));
         let unrecorded = Arc::clone(&self.restores.unrecorded);
         hooks.before_deletion(Arc::new(kept::periods::BeforeDeletion(unrecorded)));

@@ -57,7 +57,7 @@ enum Load {
 #[derive(Debug)]
 pub(crate) struct Reader {
     weak_self: Weak<Self>,
-    runtime: Handle,
+    pub(crate) runtime: Handle,
     pub(crate) store: Arc<Store>,
     pub(crate) catalog: Catalog,
     pub(crate) chunks: Arc<Chunks>,

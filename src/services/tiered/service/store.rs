@@ -16,6 +16,7 @@ use crate::location;
 use crate::memory::UploadBuffers;
 use crate::options::TieredOptions;
 use crate::ownership::Gate;
+use crate::sharing::Sharing;
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::Samples;
 use dohle_bucket::{Bucket, BucketError};
@@ -59,6 +60,7 @@ pub(crate) struct Store {
     pub(crate) shared_pieces: SharedPieces,
     /// The bucket is known to have a list that the cluster has published.
     pub(crate) is_confirmed: AtomicBool,
+    pub(crate) sharing: Sharing,
     /// A request may create the directory of a `file://` store, or that directory has been seen.
     is_located: AtomicBool,
     /// The ownership check that every write and delete must pass. `None` in a command that works on a stopped node.
@@ -95,6 +97,7 @@ impl Store {
             config,
             shared_pieces: SharedPieces::default(),
             is_confirmed: AtomicBool::new(false),
+            sharing: Sharing::default(),
             is_located: AtomicBool::new(false),
             gate: None,
             counters: Counters::default(),

@@ -357,6 +357,7 @@ impl Environment for Uploader {
     ) -> Result<Segment, TierError> {
         let _permit = self.store.copy_permit().await;
         location::check(&self.node, &self.store).await?;
+        crate::sharing::check(&self.node, &self.store).await?;
         let uploader = self.clone();
         let facts = blocking(move || uploader.facts(id, local)).await?;
         let [log, indexes, manifest] = layout::segment_keys(directory, local.start, id);
