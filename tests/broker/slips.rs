@@ -3,6 +3,7 @@
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::ensure;
 use dohle_testkit::process::printed;
@@ -56,9 +57,14 @@ fn a_second_process_with_a_running_brokers_id_exits() {
 
 #[test]
 fn explain_reports_another_cluster_at_a_fenced_brokers_address() {
+    reports_another_cluster("log.level=info");
+    reports_another_cluster("cluster.id=MkU3OEVBNTcwNTJENDM2Qk");
+}
+
+fn reports_another_cluster(common: &str) {
     let (voters, address) = (voters::<1>(), free_address());
-    let listeners = format!("node.id=2 listeners=PLAINTEXT://{address}");
-    let first = BrokerProcess::start(&voters);
+    let listeners = format!("node.id=2 listeners=PLAINTEXT://{address} {common}");
+    let first = BrokerProcess::start(&format!("{voters} {common}"));
     let mut second = BrokerProcess::spawn(&format!("{listeners} {voters}"));
     second.wait_for("/health/ready", " 200 ");
     first.run("topics create orders --replicas 2", "created");
@@ -238,4 +244,73 @@ fn a_node_starts_without_the_dynamic_configs_that_lock_clients_out() {
     broker.restart("node.id=1");
     broker.wait_for("/health/ready", " 200 ");
     broker.run("topics create orders", "created");
+}
+
+#[test]
+fn explain_names_what_a_restart_has_omitted_without_calling_it_a_problem() {
+    let voters = voters::<1>();
+    let first = BrokerProcess::start(&format!("{voters} broker.rack=a"));
+    let own = format!("{voters} node.id=2");
+    let mut second = BrokerProcess::start(&format!("{own} broker.rack=b log.dirs=data,more"));
+    first.run(
+        "topics create orders --partitions 4 --replicas 2",
+        "created",
+    );
+    // A node publishes its directories within a second of their first logs.
+    await_output(&first, "explain", "no problems found");
+    std::thread::sleep(Duration::from_secs(3));
+
+    second.restart(&own);
+    await_output(&first, "explain", "node 2 has started without broker.rack");
+    first.run("explain", "without the log directory that it had at");
+    await_output(&first, "explain", "no problems found");
+    await_log(&second, "of the previous start is missing");
+}
+
+#[test]
+fn a_broker_uploads_no_segment_to_a_store_that_the_others_do_not_read() {
+    let (root, voters) = (tempfile::tempdir().unwrap(), voters::<1>());
+    let options = |id: i32, store: &str| {
+        let store = root.path().join(store);
+        std::fs::create_dir_all(&store).unwrap();
+        format!(
+            "{voters} node.id={id} remote.log.storage.system.enable=true remote.log.storage.url=file://{} \
+             log.retention.check.interval.ms=100 remote.log.owner.heartbeat.interval.ms=1000 remote.log.manager.task.retry.backoff.max.ms=500",
+            store.display()
+        )
+    };
+    let first = BrokerProcess::start(&options(1, "shared"));
+    let mut second = BrokerProcess::start(&options(2, "other"));
+    first.run(
+        "topics create old --partitions 1 --replicas 2 --config remote.storage.enable=true --config local.retention.ms=1",
+        "created",
+    );
+    first.run("produce old first", "");
+    await_output(&first, "explain old", "object store of other brokers");
+    first.run("topics describe old --json", r#""local_start":0"#);
+
+    second.restart(&options(2, "shared"));
+    await_output(&first, "topics describe old --json", r#""local_start":1"#);
+}
+
+#[test]
+fn a_restore_fails_on_the_lost_node_of_a_running_cluster() {
+    let (root, voters) = (tempfile::tempdir().unwrap(), voters::<3>());
+    let mut nodes = [1, 2, 3].map(|id| BrokerProcess::spawn(&format!("{voters} node.id={id}")));
+    for node in &nodes {
+        node.wait_for("/health/ready", " 200 ");
+    }
+    let restore = || {
+        let store = format!("remote.log.storage.url=file://{}", root.path().display());
+        let options = [&voters, "remote.log.storage.system.enable=true", &store];
+        let options = options.into_iter().flat_map(|option| ["--set", option]);
+        let mut command = Command::new(BINARY);
+        printed(command.arg("restore").args(options).current_dir(&root))
+    };
+    nodes[0].kill();
+    let text = restore();
+    assert!(text.contains("still running on nodes 2 and 3"), "{text}");
+    nodes[1].kill();
+    let text = restore();
+    assert!(!text.contains("still running"), "{text}");
 }

@@ -96,6 +96,9 @@ const PINNED_SLIPS: &[&str] = &[
     "restart-single-node/without-journal",
     "restart-broker/with-stored-address",
     "restart-broker/with-old-partitions",
+    "restart-broker/as-edge-broker",
+    "upgrade-first-node/without-log.cleanup.policy",
+    "add-newer-broker/without-log.cleanup.policy",
 ];
 
 fn slip_tests() -> impl Iterator<Item = Test> {

@@ -372,6 +372,10 @@ pub fn checked_replicas(
                 }
             } else {
                 brokers.retain(|node, _| state.in_sync.contains(node));
+                let only_as_leaders = lock(&shared.only_as_leaders);
+                brokers.retain(|node, _| {
+                    state.leader == Some(*node) || !only_as_leaders.contains(node)
+                });
             }
             ensure!(!brokers.is_empty(), "{place:?} has no replica to read");
             let replicas = state.replicas.iter();
@@ -451,6 +455,7 @@ pub fn problems(shared: &Shared, output: &str) -> Vec<String> {
         .filter(|finding| !is_left_by_outage(finding["evidence"].to_string()))
         .filter_map(|finding| finding["cause"].as_str())
         .filter(|cause| !(has_new_disks && cause.contains("has started with other disks")))
+        .filter(|cause| !(has_new_disks && cause.contains("has started without the log directory")))
         .filter(|cause| !(has_loss && cause.contains("the backup has records that were lost")))
         .filter(|cause| !(shared.has(Feature::OldClient) && cause.starts_with("old clients use")))
         .filter(|cause| !(has_leak && of_leak.iter().any(|words| cause.contains(words))))

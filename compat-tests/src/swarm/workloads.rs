@@ -47,6 +47,8 @@ pub struct Shared {
     /// The brokers to read, and the addresses at which they listen. If there are any, a node may stay down or advertise a wrong address, and the
     /// checks read only the in-sync replicas on these brokers.
     pub listeners: Mutex<BTreeMap<u16, String>>,
+    /// Those of the brokers whose replicas are read only where they lead.
+    pub only_as_leaders: Mutex<Vec<u16>>,
     /// Increases when topics are replaced or restored. Clients then start anew, as the manual requires.
     pub generation: AtomicU64,
     /// Increases after damage or a topic's restore, so that consumer groups read the repaired or restored records.
@@ -96,6 +98,7 @@ impl Shared {
             cluster,
             topics,
             listeners: Mutex::default(),
+            only_as_leaders: Mutex::default(),
             generation: 0.into(),
             damage_count: 0.into(),
             stops_consumers: false.into(),

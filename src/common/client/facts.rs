@@ -61,7 +61,7 @@ pub use slow_settings::check_slow_settings;
 pub use snapshot::{GroupSnapshot, Snapshot, snapshot};
 pub use stalled_disk::with_stalled_disks;
 pub use storage::with_storage;
-pub use suspects::with_suspects;
+pub use suspects::{with_notices, with_suspects};
 pub use tiers::{offloading_topics, tier_usages};
 
 use crate::configs::TOPIC;

@@ -16,6 +16,9 @@ pub struct Slip {
     pub is_unreachable: bool,
     /// The viewer needs DescribeConfigs on the cluster.
     pub shows_options: bool,
+    /// The change may be deliberate, so it does not withdraw the all-clear.
+    #[serde(default)]
+    pub is_notice: bool,
     pub cause: String,
     pub evidence: Vec<String>,
     pub next: String,
@@ -27,9 +30,18 @@ impl Slip {
             node,
             is_unreachable: false,
             shows_options: false,
+            is_notice: false,
             cause: finding.cause,
             evidence: finding.evidence,
             next: finding.next,
+        }
+    }
+
+    pub fn into_finding(self) -> Finding {
+        Finding {
+            cause: self.cause,
+            evidence: self.evidence,
+            next: self.next,
         }
     }
 }
@@ -43,11 +55,7 @@ pub fn explain(slips: Vec<Slip>, mut findings: Vec<Finding>) -> Vec<Finding> {
             findings.retain(|finding| !finding.next.starts_with(&restart));
         }
         if first.iter().all(|known| known.cause != slip.cause) {
-            first.push(Finding {
-                cause: slip.cause,
-                evidence: slip.evidence,
-                next: slip.next,
-            });
+            first.push(slip.into_finding());
         }
     }
     [first, findings].concat()

@@ -70,6 +70,7 @@ use running::{Running, ShutdownSignal};
 use security::SecurityError;
 pub use services::{Assembly, ServiceList};
 pub use stored_metadata::stored_metadata;
+pub use voters::check_cluster_is_lost;
 
 /// Why a node cannot start. Each message is one line, and names the responsible option if there is one.
 #[derive(Debug, thiserror::Error)]

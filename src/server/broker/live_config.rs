@@ -37,12 +37,17 @@ impl LiveConfig {
         NodeId(self.file.node_id)
     }
 
+    fn is_edge(&self) -> bool {
+        self.file.observer_topics.is_some()
+    }
+
     fn stored<'a>(&self, image: &'a MetadataImage) -> [&'a ConfigOverrides; 2] {
         ["", &self.me().to_string()].map(|name| image.configs(Broker, name))
     }
 
     fn shortfalls_in(&self, image: &MetadataImage) -> Vec<Shortfall> {
-        let own = self.retention.as_ref();
+        let may_lead = || !self.is_edge() || image.load(self.me()).replicas > 0;
+        let own = self.retention.as_ref().filter(|_| may_lead());
         own.map_or_else(Vec::new, |own| own.shortfalls(image, self.me()))
     }
 
@@ -66,9 +71,11 @@ impl LiveConfig {
         config
     }
 
-    /// Whether `resolve` would now override other options, because another broker has changed.
+    /// Whether `resolve` would now override other options, because another broker has changed, or an edge broker's replicas have.
     pub(crate) fn is_outvoted_anew(&self, image: &MetadataImage, delta: &MetadataDelta) -> bool {
-        retention::is_affected_by(delta) && self.shortfalls_in(image) != self.shortfalls
+        let is_affected =
+            retention::is_affected_by(delta) || self.is_edge() && !delta.topics.is_empty();
+        is_affected && self.shortfalls_in(image) != self.shortfalls
     }
 
     pub(crate) fn warn_of_ignored(&self, image: &MetadataImage) {

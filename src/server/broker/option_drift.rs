@@ -8,6 +8,8 @@ mod comparison;
 mod credentials;
 mod first_users;
 mod node_options;
+mod notices;
+mod omissions;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -41,10 +43,14 @@ use dohle_security::{Operation, ResourceType};
 use dohle_service::{Context, Service, Stop, records};
 use dohle_zab::Role;
 pub(crate) use node_options::NodeOptions;
+pub(crate) use notices::notices;
+use omissions::{Directory, Setup};
 use warnings::Warnings;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long after its start a node publishes its omissions.
+const OMISSIONS_MS: i64 = 24 * 3_600_000;
 
 #[derive(Clone)]
 pub(crate) struct OptionDrift {
@@ -94,6 +100,10 @@ async fn monitor(service: &OptionDrift, node: &Node) {
     let mut own = NodeOptions::of(&config, node.metadata.incarnation());
     let previous = stored(&image, node.id).unwrap_or_default();
     own.authorities = previous.authorities;
+    let setups = previous.setup.zip(own.setup.as_ref());
+    own.omitted = setups.and_then(|(before, now)| before.omitted_by(now, &directories(node)));
+    warn_of_omissions(&image, node.id, &own);
+    let omissions_end = monotonic_clock().plus_ms(OMISSIONS_MS);
     let (ca_file, previous) = (config.ensemble_tls_ca_file.clone(), previous.first_users);
     // The comparison hashes passwords.
     let compared =
@@ -115,6 +125,10 @@ async fn monitor(service: &OptionDrift, node: &Node) {
             let earlier = own.authorities.take();
             own.authorities =
                 tls.map(|(tls, file)| Authorities::after(earlier, file, &tls.authorities()));
+            if let Some(setup) = &mut own.setup {
+                setup.set_directories(&directories(node));
+            }
+            own.omitted.take_if(|_| monotonic_clock() >= omissions_end);
             publish(node, &own).await;
         }
         if let Some(found) = differences(service, node).await {
@@ -128,6 +142,29 @@ async fn monitor(service: &OptionDrift, node: &Node) {
             }
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+fn directories(node: &Node) -> Vec<Directory> {
+    let all = node.partitions.logs().dirs().iter();
+    all.map(|dir| Directory {
+        path: dir.path().display().to_string(),
+        id: dir.id().filter(|_| dir.is_online()),
+        has_logs: dir.log_count() > 0,
+    })
+    .collect()
+}
+
+fn warn_of_omissions(image: &MetadataImage, me: NodeId, own: &NodeOptions) {
+    let mut all = NodeOptions::published(image);
+    all.insert(me, own.clone());
+    for notice in omissions::notices(me, &all) {
+        dohle_base::warn!(
+            cause = %notice.cause,
+            evidence = %notice.evidence.join("; "),
+            remedy = %notice.next,
+            "an option or a log directory of the previous start is missing"
+        );
     }
 }
 
@@ -145,11 +182,16 @@ async fn publish(node: &Node, own: &NodeOptions) {
             || status.voters.contains(id)
             || status.learners.iter().any(|learner| learner.node == id)
     };
-    // A cluster of one node needs the record only to remember its first users.
+    // A cluster of one node needs the record only to remember its first users and its retention.
     let is_alone = status.voters.nodes().eq([node.id])
         && status.learners.is_empty()
         && image.brokers().all(|broker| broker.id == node.id);
-    let wanted = Some(own).filter(|own| !is_alone || !own.first_users.is_empty());
+    let has_retention = own
+        .setup
+        .iter()
+        .chain(&own.omitted)
+        .any(Setup::has_retention);
+    let wanted = Some(own).filter(|own| !is_alone || has_retention || !own.first_users.is_empty());
     let (id, record) = if stored(&image, node.id).as_ref() != wanted {
         (node.id, wanted)
     } else if status.role == Role::Leader

@@ -151,6 +151,7 @@ pub(crate) async fn start_node(
         node.partitions.compare_disks(&node.metadata());
         let keys = &node.own_keys;
         registration::register(&node.metadata, config, keys, endpoints, directories).await?;
+        vetting::describe_earlier_releases(&node).await;
     }
     let session_timeout_ms = config.broker_session_timeout_ms.unsigned_abs().into();
     crate::absent_brokers::wait(&node.metadata, Duration::from_millis(session_timeout_ms)).await;

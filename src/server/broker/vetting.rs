@@ -12,11 +12,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::registration::is_broker;
 use crate::security::listeners_without_keys;
+use dohle_base::cold::join_all;
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::{Samples, table};
 use dohle_base::types::NodeId;
-use dohle_controller::vetting::Objection;
 use dohle_controller::vetting::retention::RetentionOptions;
+use dohle_controller::vetting::{Objection, earlier_releases};
 use dohle_controller::{MetadataDelta, MetadataImage};
 use dohle_explain::suspects::Slip;
 use dohle_explain::{Finding, listed, span};
@@ -26,6 +27,8 @@ use dohle_net::listener_security::Secured;
 use dohle_node::hooks::Hooks;
 use dohle_node::peer_requests::{PeerRequest, QueryHandler, Sender};
 use dohle_node::{Node, reachability};
+use dohle_protocol::messages::DescribeConfigsRequest;
+use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 use dohle_service::{Context, Service, Stop};
@@ -34,6 +37,9 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(2);
 /// Covers the time in which the witnesses report a wrong address.
 const MAX_WAIT_FOR_PROOF: Duration = Duration::from_secs(3);
+const MAX_WAIT_FOR_OPTIONS: Duration = Duration::from_secs(2);
+/// The resource type in DescribeConfigs.
+const BROKER: i8 = 4;
 const PROOF_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// `None` for a node that cannot lead beside another broker.
@@ -41,8 +47,7 @@ pub(crate) fn own_retention(
     config: &BrokerConfig,
     metadata: &MetadataHandle,
 ) -> Option<RetentionOptions> {
-    let takes_part =
-        metadata.duplicates().is_some() && is_broker(config) && config.observer_topics.is_none();
+    let takes_part = metadata.duplicates().is_some() && is_broker(config);
     takes_part.then(|| RetentionOptions::of(config, metadata.incarnation()))
 }
 
@@ -51,6 +56,35 @@ pub(crate) async fn publish(metadata: &MetadataHandle, me: NodeId, own: Option<&
     if let Some(command) = own.and_then(|own| own.publish(&metadata.image(), me)) {
         let _ = metadata.submit(command).await;
     }
+}
+
+/// Stores the retention of the brokers that do not publish all of it. Call this after the registration, and before the partitions apply any retention.
+pub(crate) async fn describe_earlier_releases(node: &Node) {
+    let describe = async |id: NodeId| {
+        let resource = DescribeConfigsResource::default()
+            .with_resource_type(BROKER)
+            .with_resource_name(id.to_string().into())
+            .with_configuration_keys(Some(earlier_releases::options().map(Into::into).collect()));
+        let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+        // The broker may not have seen this node's registration yet.
+        let response = loop {
+            match node.call_broker(id, &request).await {
+                Ok(response) => break response,
+                Err(_) => sleep(REPORT_INTERVAL).await,
+            }
+        };
+        let configs = response.results.iter().flat_map(|result| &result.configs);
+        let values = configs.filter_map(|one| Some((one.name.as_str(), one.value.as_deref()?)));
+        if let Some(command) = earlier_releases::store(&node.metadata(), id, values) {
+            let _ = node.metadata.submit(command).await;
+        }
+    };
+    let brokers = earlier_releases::undescribed(&node.metadata());
+    let _ = timeout(
+        MAX_WAIT_FOR_OPTIONS,
+        join_all(brokers.into_iter().map(describe)),
+    )
+    .await;
 }
 
 /// Delays the readiness of a new broker, so that a drain or a rebalance that follows at once can use the broker.
@@ -203,6 +237,7 @@ impl QueryHandler for Slips {
         let image = node.metadata();
         slips.extend(suspect_brokers(&image));
         slips.extend(shared_addresses(&image, sender.listener()));
+        slips.extend(crate::option_drift::notices(&image));
         for listener in listeners_without_keys(&self.0.load()) {
             slips.push(missing_token_keys(node.id, &listener));
         }

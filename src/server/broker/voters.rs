@@ -6,6 +6,7 @@ use std::time::Duration;
 use uuid::Uuid;
 
 use super::{BrokerError, ZabPeerError, supervisor};
+use dohle_base::cold::join_all;
 use dohle_base::config::broker::absolute;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::types::NodeId;
@@ -16,6 +17,7 @@ use dohle_zab_log::newest_voters;
 
 const OPTION: &str = "ensemble.bootstrap.servers";
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Retries until a node responds. A node that has joined before continues with the voters that it knows.
 pub(crate) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, BrokerError> {
@@ -53,6 +55,44 @@ pub(crate) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, Broke
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// Fails if this node is down, and a majority of its `ensemble.voters` still runs a cluster. A new cluster here would serve beside that one.
+pub async fn check_cluster_is_lost(config: &BrokerConfig) -> Result<(), String> {
+    // Options that cannot connect show nothing.
+    let Ok(options) = LinkOptions::of(config) else {
+        return Ok(());
+    };
+    let greet = |node: i32, address: Address| {
+        let options = &options;
+        async move {
+            let exchange = voters::exchange(options, hello(config), &address);
+            let response = tokio::time::timeout(GREETING_TIMEOUT, exchange).await;
+            let response = response.ok().and_then(Result::ok);
+            (
+                node,
+                response.is_some_and(|(hello, _)| hello.cluster_id.is_some()),
+            )
+        }
+    };
+    let greetings = config.ensemble_voters.iter().map(|voter| {
+        let (host, port) = (voter.host.clone(), voter.port);
+        greet(voter.node, Address { host, port })
+    });
+    check_members(config.node_id, &join_all(greetings).await)
+}
+
+/// `voters` has, for each listed node, whether it responds as a member of a cluster. If this node does, the command runs elsewhere, as a rehearsal.
+fn check_members(me: i32, voters: &[(i32, bool)]) -> Result<(), String> {
+    let members = voters.iter().filter(|(_, is_member)| *is_member);
+    let members = Vec::from_iter(members.map(|(node, _)| node.to_string()));
+    if !voters.contains(&(me, false)) || members.len() * 2 <= voters.len() {
+        return Ok(());
+    }
+    Err(format!(
+        "the cluster is still running on nodes {}, a majority of ensemble.voters. Start node {me} with empty log directories, and it copies its data from them",
+        dohle_explain::listed(&members)
+    ))
 }
 
 /// The identity of a process that only requests the voters, and does not join.
@@ -98,6 +138,23 @@ fn on_disk(config: &BrokerConfig) -> Option<Voters> {
 mod tests {
     use super::*;
     use dohle_zab::Voter;
+
+    #[test]
+    fn only_a_running_majority_without_this_node_prevents_a_restore() {
+        for (running, is_refused) in [
+            ([false, true, true], true),
+            ([false, true, false], false),
+            ([true, true, true], false),
+        ] {
+            let voters = Vec::from_iter((1..).zip(running));
+            assert_eq!(
+                check_members(1, &voters).is_err(),
+                is_refused,
+                "{running:?}"
+            );
+            assert_eq!(check_members(4, &voters), Ok(()));
+        }
+    }
 
     #[test]
     fn a_node_that_fetches_the_voters_is_neither_voter_nor_standalone() {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::json;
 
-use super::procedures::{SOURCE, Step};
+use super::procedures::{CONTROLLER, SOURCE, Step};
 use super::scenario::is_offline;
 use super::trial::{MACHINES, Trial};
 use crate::ensemble::Nodes as _;
@@ -82,6 +82,8 @@ impl Trial<'_> {
         };
         let value = match name {
             "id" => step.node.to_string(),
+            "roles" if step.node == CONTROLLER => "controller".to_owned(),
+            "roles" => String::new(),
             "disks" => self.disks(step.machine).display().to_string(),
             "dir" => self.cluster.dir.display().to_string(),
             "source" => at(Port::Client, SOURCE),

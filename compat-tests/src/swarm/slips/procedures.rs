@@ -12,6 +12,8 @@ use crate::swarm::cluster::LINK_SOURCE;
 
 /// The machine of a single node outside the cluster, from which a cluster link copies.
 pub const SOURCE: u16 = LINK_SOURCE;
+/// The node that `process.roles={roles}` makes a dedicated controller.
+pub const CONTROLLER: u16 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Act {
@@ -262,6 +264,18 @@ const PROCEDURES: &[Procedure] = &[
         ..FOUR_NODES
     },
     Procedure {
+        name: "remove-voting-broker",
+        manual: ("replicas.md", &["Remove a node"]),
+        steps: &[
+            on(2, Run(DRAIN)),
+            on(4, Run(ADD_VOTER)),
+            on(2, Run(REMOVE_VOTER)),
+            on(2, Stop),
+            on(2, Run(UNREGISTER)),
+        ],
+        ..FOUR_NODES
+    },
+    Procedure {
         name: "replace-node",
         manual: ("replicas.md", &["Add a node", "Replace a node"]),
         steps: &[
@@ -431,6 +445,24 @@ const PROCEDURES: &[Procedure] = &[
         ],
         ..THREE_NODES
     },
+    Procedure {
+        name: "upgrade-first-node",
+        manual: ("upgrading.md", &["Rolling upgrade"]),
+        release: Release::Older,
+        setup: &[on(2, Stop), on(2, Install(Release::Current))],
+        steps: &[on(2, Start)],
+        has_start_slips: true,
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "add-newer-broker",
+        manual: ("replicas.md", &["Add a node"]),
+        release: Release::Older,
+        setup: &[on(4, Install(Release::Current))],
+        steps: &[on(4, Start)],
+        has_start_slips: true,
+        ..THREE_NODES
+    },
     // The older release does not know the option.
     Procedure {
         name: "roll-back",
@@ -456,6 +488,32 @@ const PROCEDURES: &[Procedure] = &[
         manual: ("disks.md", &["Starting after a crash"]),
         setup: &[on(4, Kill)],
         steps: &[on(4, Start)],
+        has_start_slips: true,
+        ..FOUR_NODES
+    },
+    Procedure {
+        name: "restart-controller",
+        manual: ("disks.md", &["Starting after a crash"]),
+        options: "process.roles={roles}",
+        setup: &[on(CONTROLLER, Kill)],
+        steps: &[on(CONTROLLER, Start)],
+        has_start_slips: true,
+        ..FOUR_NODES
+    },
+    Procedure {
+        name: "restart-with-journal-volume",
+        manual: ("disks.md", &["Give the journal its own volume"]),
+        options: "log.durable.journal.dir={disks}/journal broker.rack=zone-{id}",
+        setup: &[on(2, Kill)],
+        steps: &[on(2, Start)],
+        has_start_slips: true,
+        ..FOUR_NODES
+    },
+    Procedure {
+        name: "start-with-new-disk",
+        manual: ("recovery.md", &["A disk"]),
+        setup: &[on(2, Kill), on(2, EraseDisks)],
+        steps: &[on(2, Start)],
         has_start_slips: true,
         ..FOUR_NODES
     },

@@ -5,7 +5,8 @@ use std::fmt;
 
 use super::machines::older_binary;
 use super::procedures::{
-    self, Act, ClientChange, Procedure, Promise, REPLACE, Release, SOURCE, Step, UNREGISTER, on,
+    self, Act, CONTROLLER, ClientChange, Procedure, Promise, REPLACE, Release, SOURCE, Step,
+    UNREGISTER, on,
 };
 use super::starts::WrongStart;
 
@@ -108,6 +109,15 @@ impl Procedure {
         matches!(self.promise, Promise::Migration | Promise::Failback)
     }
 
+    /// Whether the node belongs to the cluster from the beginning.
+    pub(super) fn has_run(&self, node: u16) -> bool {
+        node <= self.nodes
+    }
+
+    pub(super) fn is_broker(&self, node: u16) -> bool {
+        node != CONTROLLER || !self.options.contains("{roles}")
+    }
+
     /// The nodes that run after the first `count` steps.
     pub(super) fn running_after(&self, count: usize) -> BTreeSet<u16> {
         let mut running = BTreeSet::from_iter(1..=self.nodes);
@@ -178,8 +188,7 @@ impl Procedure {
         // Without its only step, the procedure would not take place.
         slips.retain(|slip| self.steps.len() > 1 || *slip != Slip::Skip(0));
         if self.has_start_slips {
-            let starts = WrongStart::all(self.nodes, self.steps[0].machine);
-            slips.extend(starts.into_iter().map(Slip::Start));
+            slips.extend(WrongStart::all(self).into_iter().map(Slip::Start));
         }
         let removals = self
             .steps

@@ -9,8 +9,10 @@ use anyhow::{Result, ensure};
 use rand::{SeedableRng as _, rngs::StdRng};
 use rustix::process::Signal;
 
-use super::procedures::{ADVERTISE_MOVED_LISTENER, Act, MOVE_LISTENER, STORE_LISTENERS, on};
-use super::trial::{Trial, standard_lines};
+use super::procedures::{
+    ADVERTISE_MOVED_LISTENER, Act, MOVE_LISTENER, Procedure, Release, STORE_LISTENERS, on,
+};
+use super::trial::{Trial, lines, standard_lines};
 use crate::ensemble::Nodes as _;
 use crate::swarm::checks::{checked_replicas, eventually};
 use crate::swarm::lock;
@@ -20,6 +22,8 @@ use crate::swarm::workloads::Producer;
 
 /// A key that the workloads never write.
 const DELETED_KEY: u64 = u64::MAX;
+
+const RETENTION_LINES: [&str; 2] = ["log.retention.ms", "log.cleanup.policy"];
 
 /// The parts of another node with which a node starts, while that node is running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,12 +54,16 @@ const COPIES: [Copied; 5] = [
 pub enum WrongStart {
     Copy(Copied, u16),
     MissingLine(&'static str),
+    /// The file of an edge broker, which keeps records only briefly.
+    EdgeFile,
     /// Nothing listens at the advertised address.
     ClosedAddress,
     /// The machine has a new address, and a dynamic config has the old one.
     StoredAddress,
-    /// This log directory is an empty mount point.
+    /// This directory is an empty mount point.
     MissingVolume(&'static str),
+    /// `log.dirs` has only this directory.
+    OnlyVolume(&'static str),
     MissingJournal,
     /// The disks are from before the deletion of a key, whose tombstone has expired.
     OldSnapshot,
@@ -64,26 +72,38 @@ pub enum WrongStart {
 }
 
 impl WrongStart {
-    /// The slips with which `node` can start in a cluster of this size.
-    pub fn all(nodes: u16, node: u16) -> Vec<Self> {
-        if nodes == 1 {
+    /// The slips with which the node of the procedure's only step can start.
+    pub fn all(procedure: &Procedure) -> Vec<Self> {
+        let node = procedure.steps[0].machine;
+        if procedure.nodes == 1 {
             // Without replicas, only the journal is protected.
             return vec![Self::MissingJournal];
+        }
+        if procedure.release == Release::Older {
+            // The other nodes have no guards, so only those of the starting node apply.
+            return RETENTION_LINES.map(Self::MissingLine).into();
         }
         // A voter, and a broker without a vote.
         let originals = [1, 4].into_iter().filter(|other| *other != node);
         let copies = originals.flat_map(|other| COPIES.map(|copied| Self::Copy(copied, other)));
         let mut all: Vec<_> = copies.collect();
-        all.extend(standard_lines(node).map(|(name, _)| Self::MissingLine(name)));
+        let file = standard_lines(node).chain(lines(procedure.options));
+        all.extend(file.map(|(name, _)| Self::MissingLine(name)));
         all.push(Self::ClosedAddress);
-        if node <= nodes {
+        if procedure.has_run(node) && !procedure.setup.contains(&on(node, Act::EraseDisks)) {
             all.extend(["first", "second"].map(Self::MissingVolume));
-            all.extend([
-                Self::StoredAddress,
-                Self::MissingJournal,
-                Self::OldSnapshot,
-                Self::OldPartitions,
-            ]);
+            all.extend(["first", "second"].map(Self::OnlyVolume));
+            all.push(Self::OldSnapshot);
+            if procedure.is_broker(node) {
+                all.extend([
+                    Self::EdgeFile,
+                    Self::StoredAddress,
+                    Self::MissingJournal,
+                    Self::OldPartitions,
+                ]);
+            }
+            let has_journal_volume = procedure.options.contains("{disks}/journal");
+            all.extend(has_journal_volume.then_some(Self::MissingVolume("journal")));
         }
         all
     }
@@ -94,24 +114,34 @@ impl WrongStart {
             Self::Copy(copied, _) if copied.lines == ["advertised.listeners"] => vec!["advertise"],
             Self::Copy(..) | Self::MissingLine("node.id") => vec!["node.id", "belongs to node"],
             Self::MissingLine(name) => vec![name],
+            Self::EdgeFile => vec!["observer.topics", "log.retention.ms"],
             Self::ClosedAddress => vec!["advertise"],
             Self::StoredAddress => vec!["dynamic"],
-            Self::MissingVolume(_) => vec!["log.dirs", "mounted"],
-            Self::MissingJournal => vec!["journal"],
+            Self::MissingJournal | Self::MissingVolume("journal") => vec!["journal"],
+            Self::MissingVolume(_) | Self::OnlyVolume(_) => vec!["log.dirs", "mounted"],
             Self::OldSnapshot | Self::OldPartitions => vec!["metadata", "records"],
         }
     }
 
-    /// Whether the slip has an effect for as long as the node serves. A node recovers from the others by itself.
-    pub fn lasts(self, node: u16) -> bool {
+    /// Whether the slip has an effect for as long as the node serves. A node recovers its records and its metadata from the others by itself.
+    pub fn lasts(self, procedure: &Procedure) -> bool {
+        let node = procedure.steps[0].machine;
+        let is_broker = procedure.is_broker(node);
         match self {
-            Self::Copy(copied, _) => !copied.lines.is_empty(),
-            // Only an active controller uses this option. `min.insync.replicas` is stored when the cluster is created.
-            Self::MissingLine("default.replication.factor") => node <= 3,
-            Self::MissingLine("log.retention.ms" | "log.cleanup.policy") | Self::ClosedAddress => {
-                true
+            // A dedicated controller has neither logs nor an address for clients.
+            Self::MissingLine("log.dirs") | Self::MissingVolume(_) | Self::OnlyVolume(_) => {
+                is_broker && procedure.has_run(node)
             }
-            _ => false,
+            Self::Copy(copied, _) => {
+                copied.lines.contains(&"node.id") || is_broker && !copied.lines.is_empty()
+            }
+            Self::ClosedAddress | Self::EdgeFile => is_broker,
+            // The other lines change nothing on a new observer: it advertises the address that it binds, and the voters decide the rest.
+            Self::MissingLine(name) => procedure.has_run(node) || RETENTION_LINES.contains(&name),
+            Self::StoredAddress
+            | Self::MissingJournal
+            | Self::OldSnapshot
+            | Self::OldPartitions => false,
         }
     }
 }
@@ -121,9 +151,11 @@ impl fmt::Display for WrongStart {
         match self {
             Self::Copy(copied, node) => write!(f, "with-{}-of-{node}", copied.name),
             Self::MissingLine(name) => write!(f, "without-{name}"),
+            Self::EdgeFile => write!(f, "as-edge-broker"),
             Self::ClosedAddress => write!(f, "with-closed-address"),
             Self::StoredAddress => write!(f, "with-stored-address"),
             Self::MissingVolume(name) => write!(f, "without-{name}-volume"),
+            Self::OnlyVolume(name) => write!(f, "with-only-{name}-volume"),
             Self::MissingJournal => write!(f, "without-journal"),
             Self::OldSnapshot => write!(f, "from-old-snapshot"),
             Self::OldPartitions => write!(f, "with-old-partitions"),
@@ -136,7 +168,7 @@ impl Trial<'_> {
     pub(super) fn prepare_start(&mut self, node: u16, start: WrongStart) -> Result<()> {
         match start {
             WrongStart::StoredAddress => self.require(on(node, STORE_LISTENERS)),
-            WrongStart::MissingJournal => {
+            WrongStart::MissingJournal | WrongStart::MissingVolume("journal") => {
                 // A broker uses its journal only for frequent writes. The load must last until the crash.
                 self.shared.is_busy.store(true, Ordering::Relaxed);
                 eventually(self.shared, "the journal is not used", || {
@@ -227,6 +259,11 @@ impl Trial<'_> {
                 }
             }
             WrongStart::MissingLine(name) => drop(file.remove(name)),
+            WrongStart::EdgeFile => {
+                file.retain(|name, _| !RETENTION_LINES.contains(&name.as_str()));
+                let added = lines("observer.topics=.* broker.rack=branch");
+                file.extend(added.map(|(name, value)| (name.to_owned(), value.to_owned())));
+            }
             WrongStart::ClosedAddress => {
                 let address = self.expand("CLIENT://{other-client}", on(node, Act::Start))?;
                 file.insert("advertised.listeners".to_owned(), address);
@@ -245,6 +282,10 @@ impl Trial<'_> {
             WrongStart::MissingVolume(name) => {
                 self.hide(disks.join(name))?;
                 fs::create_dir(disks.join(name))?;
+            }
+            WrongStart::OnlyVolume(name) => {
+                let dir = disks.join(name).display().to_string();
+                file.insert("log.dirs".to_owned(), dir);
             }
             WrongStart::MissingJournal => {
                 let mut journals = files(&disks);

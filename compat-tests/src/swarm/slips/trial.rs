@@ -398,7 +398,11 @@ impl<'a> Trial<'a> {
         let listener = file
             .get("listeners")
             .and_then(|all| all.split(',').next()?.strip_prefix("CLIENT://"));
-        lock(&self.shared.listeners).extend(listener.map(|address| (node, address.to_owned())));
+        match file.contains_key("process.roles") {
+            true => drop(lock(&self.shared.listeners).remove(&node)),
+            false => lock(&self.shared.listeners)
+                .extend(listener.map(|address| (node, address.to_owned()))),
+        }
         self.launched.insert(node, file.clone());
         let binary = self.cluster.with(node, |node| node.binary.clone());
         self.binaries.insert(node, binary);
@@ -466,6 +470,7 @@ impl<'a> Trial<'a> {
         self.wait(
             &format!("{condition:?} for node {node}"),
             || match condition {
+                Condition::InSync if self.is_controller(node) => self.is_ready(node),
                 Condition::InSync => {
                     self.is_ready(node) && self.survey().is_ok_and(|survey| survey.is_in_sync(node))
                 }

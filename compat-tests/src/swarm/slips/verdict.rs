@@ -176,7 +176,13 @@ impl Trial<'_> {
                 .cluster
                 .ensemble(node)
                 .is_ok_and(|ensemble| self.is_own(node, &ensemble))
-            && survey.metadata.brokers.contains_key(&node)
+            && (survey.metadata.brokers.contains_key(&node) || self.is_controller(node))
+    }
+
+    /// Whether the node was last started as a dedicated controller.
+    pub(super) fn is_controller(&self, node: u16) -> bool {
+        let file = self.launched.get(&node);
+        file.is_some_and(|file| file.contains_key("process.roles"))
     }
 
     pub(super) fn check_promises(&self) -> Result<()> {
@@ -188,8 +194,16 @@ impl Trial<'_> {
         checks::safety(self.shared, &mut self.cluster.client())
     }
 
-    /// A node that cannot open its listener still replicates, but its replicas cannot be read until its next start.
+    /// A node that cannot open its listener still replicates, but its replicas cannot be read until its next start. Neither can the followers of a
+    /// node without the object store. Its leaders are still read.
     fn forget_closed_listeners(&self) {
+        let has_store = |node: &u16| self.launched[node].contains_key("remote.log.storage.url");
+        let is_tiered = self.started.keys().any(has_store);
+        let lacking = self
+            .started
+            .keys()
+            .filter(|node| is_tiered && !has_store(node));
+        *lock(&self.shared.only_as_leaders) = lacking.copied().collect();
         for &node in self.started.keys() {
             let complaints = self.complaints(node).unwrap_or_default();
             let is_closed = |line: &String| line.contains("cannot open new listener");
@@ -213,7 +227,10 @@ impl Trial<'_> {
                     .keys()
                     .filter(|node| self.cluster.is_running(**node));
                 !survey.is_moving()
-                    && running.all(|&node| self.serves(node, &survey) && survey.has_its_share(node))
+                    && running.all(|&node| {
+                        self.serves(node, &survey)
+                            && (survey.has_its_share(node) || self.is_controller(node))
+                    })
             });
             settled_at = is_settled.then(|| settled_at.unwrap_or_else(Instant::now));
             std::thread::sleep(Duration::from_millis(500));
@@ -251,12 +268,12 @@ impl Trial<'_> {
     pub(super) fn check_writes(&self) -> Result<()> {
         let (shared, mut client) = (self.shared, self.cluster.application_client());
         let is_promoted = shared.is_promoted.load(Ordering::Relaxed);
+        // Once the operator has stopped the mirror topic's producers, a write would be a second slip.
+        let is_written = |topic: &&Topic| {
+            topic.name != MIRRORED || is_promoted && !topic.stops_producers.load(Ordering::Relaxed)
+        };
         eventually(shared, "a partition rejects writes", || {
-            for topic in shared
-                .topics
-                .iter()
-                .filter(|topic| is_promoted || topic.name != MIRRORED)
-            {
+            for topic in shared.topics.iter().filter(is_written) {
                 self.write_to(&mut client, topic)?;
             }
             if let Ok(leader) = client.leader(("single", 0)) {
@@ -285,7 +302,7 @@ impl Trial<'_> {
         match self.scenario.slip {
             Slip::Start(start) => {
                 let node = self.scenario.procedure.steps[0].machine;
-                Some((node, start.words(), start.lasts(node)))
+                Some((node, start.words(), start.lasts(self.scenario.procedure)))
             }
             Slip::StartAfterRemoval(node) => Some((node, vec!["removed", "unregistered"], true)),
             _ => None,

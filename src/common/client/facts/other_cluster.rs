@@ -1,4 +1,4 @@
-//! Keeps a diagnosis from taking another cluster's broker for one of this cluster. Clusters with the same `cluster.id` cannot be told apart.
+//! Keeps a diagnosis from taking another cluster's broker for one of this cluster.
 
 use super::{gaps, soon};
 use crate::{Address, Client, ClientError, Link, shown};
@@ -8,7 +8,7 @@ use dohle_protocol::messages::MetadataRequest;
 pub(crate) async fn connect(client: &Client, address: &Address) -> Result<Link, ClientError> {
     let mut link = client.connect(address).await?;
     if gaps::is_diagnosing()
-        && let Some(other) = other_cluster_id(client, &mut link).await?
+        && let Some(other) = other_cluster_id(client, &mut link, &[]).await?
     {
         return Err(ClientError::Other(format!(
             "{}: the address belongs to a broker of another cluster, {other}",
@@ -18,10 +18,12 @@ pub(crate) async fn connect(client: &Client, address: &Address) -> Result<Link, 
     Ok(link)
 }
 
-/// The cluster id at the other end of `link`, if both ids are known and differ.
+/// The cluster id at the other end of `link`, if both ids are known and differ. Two clusters can have the same `cluster.id`, so a cluster is also
+/// another one if it lists brokers, but none of those that are `running` here.
 pub(super) async fn other_cluster_id(
     client: &Client,
     link: &mut Link,
+    running: &[i32],
 ) -> Result<Option<String>, ClientError> {
     let own = client.brokers.lock().cluster_id.clone();
     let own = own.filter(|id| !id.is_empty());
@@ -35,5 +37,9 @@ pub(super) async fn other_cluster_id(
     });
     let response = response.await?;
     let theirs = response.cluster_id.as_deref().map(str::to_owned);
-    Ok(theirs.filter(|id| !id.is_empty() && *id != own))
+    let mut listed = response.brokers.iter().map(|broker| broker.node_id.0);
+    let is_separate = !running.is_empty()
+        && !response.brokers.is_empty()
+        && !listed.any(|id| running.contains(&id));
+    Ok(theirs.filter(|id| !id.is_empty() && (*id != own || is_separate)))
 }

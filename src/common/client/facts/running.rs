@@ -44,14 +44,15 @@ pub fn with_running_nodes<'a>(
             running::add_query_error(&reason, &mut findings);
             Vec::new()
         });
+        let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
+        let alive = &Vec::from_iter(alive.map(|facts| facts.id));
         let absent = addresses_of_absent(client, brokers).await;
-        let probes =
-            absent
-                .unwrap_or_default()
-                .into_iter()
-                .map(|(id, address)| async move {
-                    (id, shown(&address), occupant(client, &address).await)
-                });
+        let probes = absent
+            .unwrap_or_default()
+            .into_iter()
+            .map(|(id, address)| async move {
+                (id, shown(&address), occupant(client, &address, alive).await)
+            });
         for (id, address, found) in join_all(probes).await {
             let is_fenced = |facts: &BrokerFacts| facts.id == id && facts.state == State::Fenced;
             match found {
@@ -118,10 +119,10 @@ enum Occupant {
 }
 
 /// The connection is not pooled, because requests for any broker would then use it.
-async fn occupant(client: &Client, address: &Address) -> Option<Occupant> {
+async fn occupant(client: &Client, address: &Address, running: &[i32]) -> Option<Occupant> {
     let probe = async {
         let mut link = client.connect(address).await?;
-        other_cluster_id(client, &mut link).await
+        other_cluster_id(client, &mut link, running).await
     };
     match timeout(RETRY_TIMEOUT, probe).await.ok()? {
         Ok(other) => Some(other.map_or(Occupant::Process, Occupant::OtherCluster)),

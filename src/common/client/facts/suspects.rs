@@ -1,15 +1,15 @@
-//! Asks the brokers for suspect brokers and duplicate processes.
+//! Asks the brokers for suspect brokers, duplicate processes, and omitted options and log directories.
 
 use futures_util::future::BoxFuture;
 
 use super::query_report;
 use crate::{Client, To};
 use dohle_base::cold::join_all;
-use dohle_explain::Finding;
 use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::suspects::{self, Slip, TAG};
+use dohle_explain::{Answer, Finding};
 
-/// Adds the slips that `is_selected` accepts.
+/// Adds the slips that `is_selected` accepts, except notices.
 ///
 /// Queries every live broker, because only the nodes that were involved know of a duplicate process. The bootstrap broker is queried too, because it
 /// may be the only one that the client can reach.
@@ -24,6 +24,22 @@ pub fn with_suspects<'a>(
         let targets = alive.map(|facts| To::Broker(facts.id)).chain([To::Any]);
         let queries = targets.map(|to| query_report::<Vec<Slip>>(client, to, TAG));
         let slips = join_all(queries).await.into_iter().flatten().flatten();
-        suspects::explain(slips.filter(is_selected).collect(), findings)
+        let slips = slips.filter(|slip| !slip.is_notice && is_selected(slip));
+        suspects::explain(slips.collect(), findings)
+    })
+}
+
+/// Appends the notices that `is_selected` accepts. Every broker has all of them.
+pub fn with_notices<'a>(
+    client: &'a Client,
+    is_selected: &'a (dyn Fn(&Slip) -> bool + Sync),
+    mut answer: Answer,
+) -> BoxFuture<'a, Answer> {
+    Box::pin(async move {
+        let slips = query_report::<Vec<Slip>>(client, To::Any, TAG).await;
+        let slips = slips.into_iter().flatten();
+        let notices = slips.filter(|slip| slip.is_notice && is_selected(slip));
+        answer.findings.extend(notices.map(Slip::into_finding));
+        answer
     })
 }

@@ -6,14 +6,16 @@
 //! | opaque record | writer | contents |
 //! | --- | --- | --- |
 //! | `broker.retention` | each broker, before it registers | its static values of the compared options (`options.rs`, `retention.rs`) |
+//! | `broker.described` | a broker that starts beside one of an earlier release | that broker's values, which it does not publish (`earlier_releases.rs`) |
 //! | `broker.reachability` | each witness | the brokers to which it cannot connect (`reachability.rs`) |
 //! | `broker.probation` | the controller adds it, and a witness removes it | marks a broker that has registered without replicas |
 //! | `removed.directories` | the controller | the log directories of unregistered brokers |
 //!
 //! A *witness* is an active broker of this release or a later one that is not on probation. Without witnesses, no broker needs a proof of its address.
-//! Edge brokers (`observer.topics`) take no part, because they never lead.
+//! Edge brokers (`observer.topics`) are not judged, because they get no replicas. One that still has replicas applies the others' retention.
 
 pub mod access;
+pub mod earlier_releases;
 pub mod hand_over;
 pub mod objection;
 pub mod options;
@@ -25,10 +27,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
+use self::earlier_releases::{DescribedOptions, PublishedOptions};
 pub use self::objection::Objection;
 use self::probation::Probation;
 use self::reachability::Reachability;
-use self::retention::{Electorate, PublishedOptions, RetentionOptions};
+use self::retention::{Electorate, RetentionOptions};
 use crate::image::topic_image::PartitionState;
 use crate::image::{BrokerRegistration, MetadataImage};
 use crate::records::services::ServiceRecord;
@@ -84,7 +87,8 @@ impl fmt::Debug for CachedVerdicts {
 
 /// Whether replaying the record can change a verdict.
 pub(crate) fn depends_on(record: &Record) -> bool {
-    const RECORDS: [&str; 4] = [
+    const RECORDS: [&str; 5] = [
+        DescribedOptions::NAME,
         RetentionOptions::NAME,
         PublishedOptions::NAME,
         Reachability::NAME,

@@ -51,6 +51,10 @@ impl InterBrokerRequest for dohle_protocol::messages::offset_fetch_request::Offs
     const VERSION: i16 = 9;
 }
 
+impl InterBrokerRequest for dohle_protocol::messages::DescribeConfigsRequest {
+    const VERSION: i16 = 4;
+}
+
 impl InterBrokerRequest for dohle_protocol::messages::ProduceRequest {
     const VERSION: i16 = 9;
 }

@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use super::authorities::Authorities;
 use super::first_users::FirstUser;
+use super::omissions::Setup;
 use super::{credentials, uniform, values};
 use crate::registration::is_broker;
 use dohle_base::cold::CollectMap;
@@ -55,6 +56,11 @@ pub(crate) struct NodeOptions {
     /// Why the node has rejected the current files of `ensemble.tls.*`.
     #[n(13)]
     pub(super) tls_failure: Option<String>,
+    #[n(14)]
+    pub(super) setup: Option<Setup>,
+    /// The parts of the previous process's setup that this process lacks.
+    #[n(15)]
+    pub(super) omitted: Option<Setup>,
 }
 
 impl ServiceRecord for NodeOptions {
@@ -77,7 +83,7 @@ pub(super) fn address(host: &str, port: u16) -> String {
 }
 
 impl NodeOptions {
-    /// Leaves `first_users`, `directory`, `is_voter`, `authorities` and `tls_failure` empty.
+    /// Leaves `first_users`, `directory`, `is_voter`, `authorities`, `tls_failure`, `omitted` and the setup's directories empty.
     pub fn of(config: &BrokerConfig, incarnation: Uuid) -> Self {
         let voters = config.ensemble_voters.iter();
         let voters = voters.map(|voter| (NodeId(voter.node), address(&voter.host, voter.port)));
@@ -100,6 +106,8 @@ impl NodeOptions {
             is_voter: None,
             authorities: None,
             tls_failure: None,
+            setup: Some(Setup::of(config)),
+            omitted: None,
         }
     }
 

@@ -216,6 +216,7 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
         findings,
         with_unchecked_disks(cluster::HEALTHY_SUMMARY, &failed),
     );
+    let answer = facts::with_notices(&client, &is_selected, answer).await;
     let legacy = facts::legacy_clients_on(&client, &brokers).await;
     Ok(dohle_explain::legacy_clients::add(answer, legacy))
 }

@@ -8,7 +8,7 @@ use dohle_client::reassignments::{Assignments, alter};
 use dohle_command::admin::reassignments::{moving, spread};
 use dohle_command::connect::{Cluster, Failure, fail_if_any};
 use dohle_command::terminal::output::{OutputArgs, Rows};
-use dohle_command::terminal::println_line;
+use dohle_command::terminal::{print_warning, println_line};
 use dohle_protocol::messages::BrokerId;
 use serde_json::json;
 
@@ -80,7 +80,12 @@ pub fn run(reassign: Reassign, cluster: &Cluster) -> Result<(), String> {
                 ));
             }
             cluster.run(async |client| {
-                let partitions = partitions(client, &topic, &partition).await?;
+                let (partitions, before) = partitions(client, &topic, &partition).await?;
+                if replicas.is_none() && count < before {
+                    print_warning(&format!(
+                        "this lowers the replication factor of {topic} from {before} to {count}, because --to lists all replicas. To undo it, run the command again with {before} brokers"
+                    ));
+                }
                 let places = spread(&partitions, &to, count).into_iter();
                 let places = places.map(|(partition, brokers)| {
                     (
@@ -109,18 +114,22 @@ pub fn run(reassign: Reassign, cluster: &Cluster) -> Result<(), String> {
     }
 }
 
-/// The partitions in `named`, or all partitions if it is empty.
-async fn partitions(client: &Client, topic: &str, named: &[i32]) -> Result<Vec<i32>, Failure> {
-    let found = client.topic(topic, false).await?.partitions;
-    let mut all: Vec<i32> = found
-        .iter()
-        .map(|partition| partition.partition_index)
-        .collect();
+/// The partitions in `named`, or all partitions if it is empty, and the lowest replication factor among them.
+async fn partitions(
+    client: &Client,
+    topic: &str,
+    named: &[i32],
+) -> Result<(Vec<i32>, usize), Failure> {
+    let mut found = client.topic(topic, false).await?.partitions;
+    found.retain(|partition| named.is_empty() || named.contains(&partition.partition_index));
+    let mut all = Vec::from_iter(found.iter().map(|partition| partition.partition_index));
     all.sort_unstable();
+    let factors = found.iter().map(|partition| partition.replica_nodes.len());
+    let factor = factors.min().unwrap_or(0);
     match named.iter().find(|partition| !all.contains(partition)) {
         Some(missing) => Err(format!("{topic} has no partition {missing}").into()),
-        None if named.is_empty() => Ok(all),
-        None => Ok(named.to_vec()),
+        None if named.is_empty() => Ok((all, factor)),
+        None => Ok((named.to_vec(), factor)),
     }
 }
 

@@ -10,7 +10,9 @@ use dohle_command::terminal::output::{OutputArgs, Rows};
 use dohle_command::terminal::{print_warning, println_line};
 use serde_json::json;
 
-use super::membership::rules::{VoterSet, caught_up, drained_voter_warning};
+use super::membership::rules::{
+    VoterSet, caught_up, drained_voter_warning, spare_observer_warning,
+};
 use super::membership::{self, MembershipError};
 
 #[derive(Debug, Args)]
@@ -145,7 +147,8 @@ async fn remove(
     };
     let after = voters.without(node)?;
     println_line(&format!("voters without node {node}: {after}"));
-    if let Some(warning) = drained_voter_warning(&cluster.members, member) {
+    let warnings = drained_voter_warning(&cluster.members, member).into_iter();
+    for warning in warnings.chain(spare_observer_warning(&cluster.members)) {
         print_warning(&warning);
     }
     if dry_run {

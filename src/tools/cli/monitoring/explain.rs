@@ -181,7 +181,8 @@ fn one_broker(id: i32, context: &ExplainContext<'_>) -> Result<(), String> {
         findings.extend(facts::slow_replicas(client, Some(id)).await);
         let mut findings = facts::with_memory(client, &found, &|_, _| true, findings).await;
         findings.extend(Inquiry::new(client, Target::Broker(id)).findings().await);
-        Ok(Answer::of(findings, broker::healthy_summary(id)))
+        let answer = Answer::of(findings, broker::healthy_summary(id));
+        Ok(facts::with_notices(client, &|slip| slip.node == id, answer).await)
     })
 }
 
@@ -266,6 +267,7 @@ pub(crate) async fn whole_cluster(client: &Client) -> Result<Answer, Failure> {
     }
     let answer = Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned());
     let answer = facts::with_storage(client, &brokers, answer).await;
+    let answer = facts::with_notices(client, &|_| true, answer).await;
     let legacy = facts::legacy_clients_on(client, &brokers).await;
     Ok(dohle_explain::legacy_clients::add(answer, legacy))
 }

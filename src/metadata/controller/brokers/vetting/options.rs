@@ -1,6 +1,7 @@
 //! The table of the options that brokers compare. It decides which broker is suspect, and `server/broker/option_drift` reports any other difference.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use crate::image::MetadataImage;
 use crate::records::ConfigResourceType;
@@ -85,7 +86,7 @@ pub fn is_compared(option: &str) -> bool {
     rule(option).is_some()
 }
 
-pub(super) fn deletes(option: &str) -> bool {
+pub fn deletes(option: &str) -> bool {
     rule(option).is_some_and(|rule| rule.1 == Harm::Deletes)
 }
 
@@ -136,6 +137,12 @@ pub fn values(config: &BrokerConfig) -> BTreeMap<String, String> {
         }
     }
     values
+}
+
+/// The values of a broker without options.
+pub fn defaults() -> &'static BTreeMap<String, String> {
+    static DEFAULTS: LazyLock<Values> = LazyLock::new(|| values(&BrokerConfig::default()));
+    &DEFAULTS
 }
 
 /// The dynamic config that overrides a broker's static value.

@@ -5,6 +5,7 @@
 
 use minicbor::{Decode, Encode};
 
+use super::earlier_releases::DescribedOptions;
 use super::reachability::Reachability;
 use super::retention::RetentionOptions;
 use crate::command::{Command, RegisterBroker};
@@ -104,6 +105,7 @@ fn on_removal(image: &MetadataImage, id: NodeId) -> Vec<Record> {
         removal::<Probation>(image, id),
         removal::<Reachability>(image, id),
         removal::<RetentionOptions>(image, id),
+        removal::<DescribedOptions>(image, id),
     ];
     records.into_iter().flatten().collect()
 }

@@ -9,9 +9,10 @@
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
+use super::earlier_releases;
 use super::options::{
-    self, AUDIT_RETENTION, AUTHORIZER, Demand, Harm, POLICY, RETENTION_BYTES, RETENTION_MS, RULES,
-    Rule, STORE, Values, dynamic, majority,
+    self, AUDIT_RETENTION, Demand, Harm, POLICY, RETENTION_BYTES, RETENTION_MS, RULES, Rule, STORE,
+    Values, dynamic, majority,
 };
 use super::probation::Probation;
 use crate::MetadataDelta;
@@ -79,10 +80,11 @@ pub struct RetentionOptions {
     process: u64,
     #[n(1)]
     pub(super) values: Values,
-    /// The most that the others can demand of this process: what they demanded when it started. Empty until the cluster has a partition.
+    /// The most that the others can demand of this process: the most that they have demanded since it started. An option has no ceiling until
+    /// another broker's value is known. Empty until the cluster has a partition.
     #[n(2)]
     ceilings: Values,
-    /// For each deleting option that a restart has changed, the value before the last change.
+    /// For the store, and each deleting option, that a restart has changed, the value before the last change.
     #[n(3)]
     former: Option<Values>,
 }
@@ -93,20 +95,6 @@ impl ServiceRecord for RetentionOptions {
 }
 
 impl OpaqueRecord for RetentionOptions {}
-
-/// The part of `node.options` from which release 0.5 reveals its retention. The record has only the options that are set.
-#[derive(Encode, Decode)]
-pub(super) struct PublishedOptions {
-    #[n(7)]
-    values: Values,
-}
-
-impl ServiceRecord for PublishedOptions {
-    const NAME: &'static str = "node.options";
-    type Key = NodeId;
-}
-
-impl OpaqueRecord for PublishedOptions {}
 
 impl RetentionOptions {
     pub fn of(config: &BrokerConfig, incarnation: Uuid) -> Self {
@@ -126,38 +114,42 @@ impl RetentionOptions {
     }
 
     fn with_ceilings(&self, image: &MetadataImage, id: NodeId) -> Self {
-        let mut record = self.clone();
-        let stored = Self::stored(image, id);
+        let (mut record, stored) = (self.clone(), Self::stored(image, id));
         record.former = stored.as_ref().and_then(|stored| self.former_after(stored));
-        match stored {
-            Some(stored) if stored.process == self.process && !stored.ceilings.is_empty() => stored,
-            _ if image.partition_count() == 0 => record,
-            stored => {
-                let electorate = Electorate::of(image);
-                // A new broker has no ceilings yet. Any other is held to what its previous process applied.
-                record.ceilings = match stored {
-                    Some(previous) => electorate.demands(id, &previous),
-                    None if image.broker(id).is_some() => {
-                        let mut values = self.values.clone();
-                        values.extend(
-                            Self::of_earlier_release(image, id)
-                                .into_iter()
-                                .flat_map(|previous| previous.values),
-                        );
-                        values
-                    }
-                    None => Values::new(),
-                };
-                record.ceilings = electorate.demands(id, &record);
-                record
-            }
+        if image.partition_count() == 0 {
+            let is_current = |stored: &Self| stored.process == self.process;
+            return stored.filter(is_current).unwrap_or(record);
         }
+        let electorate = Electorate::of(image);
+        // A new broker has no ceilings yet. Any other is held to what its previous process applied.
+        record.ceilings = match stored {
+            Some(stored) if stored.process == self.process => {
+                let ceilings = electorate.raised_ceilings(id, &stored);
+                return Self { ceilings, ..stored };
+            }
+            Some(previous) => electorate.demands(id, &previous),
+            None => self.ceilings_after_upgrade(image, id),
+        };
+        record.ceilings = electorate.demands(id, &record);
+        record
+    }
+
+    /// If the previous value of a deleting option is unknown, a default may come from a lost line. An edge broker's values were never compared.
+    fn ceilings_after_upgrade(&self, image: &MetadataImage, id: NodeId) -> Values {
+        if image.broker(id).is_none_or(|broker| broker.observes) {
+            return Values::new();
+        }
+        let (mut values, defaults) = (self.values.clone(), options::defaults());
+        values.retain(|option, own| !options::deletes(option) || defaults.get(option) != Some(own));
+        values.extend(earlier_releases::values(image, id).unwrap_or_default());
+        values
     }
 
     fn former_after(&self, previous: &Self) -> Option<Values> {
         let mut former = previous.former.clone().unwrap_or_default();
         for (option, value) in &previous.values {
-            if options::deletes(option) && self.values.get(option) != Some(value) {
+            let is_kept = options::deletes(option) || option == STORE;
+            if is_kept && self.values.get(option) != Some(value) {
                 former.insert(option.clone(), value.clone());
             }
         }
@@ -174,18 +166,7 @@ impl RetentionOptions {
         (stored.process == broker.incarnation.as_u64_pair().1).then_some(stored)
     }
 
-    fn of_earlier_release(image: &MetadataImage, id: NodeId) -> Option<Self> {
-        let published: PublishedOptions = image.service_record(&id).ok()??;
-        let mut options = Self::of(&BrokerConfig::default(), Uuid::nil());
-        options.values.retain(|option, _| {
-            [RETENTION_MS, RETENTION_BYTES, AUTHORIZER].contains(&option.as_str())
-        });
-        options.values.extend(published.values);
-        options.values.remove(STORE);
-        Some(options)
-    }
-
-    /// The options that broker `id` must override. The broker need not be registered yet.
+    /// The options that broker `id` must override if it has replicas. The broker need not be registered yet.
     pub fn shortfalls(&self, image: &MetadataImage, id: NodeId) -> Vec<Shortfall> {
         let record = self.with_ceilings(image, id);
         let mut all = Electorate::of(image).shortfalls(image, id, &record);
@@ -198,7 +179,7 @@ impl RetentionOptions {
 pub fn is_affected_by(delta: &MetadataDelta) -> bool {
     !delta.brokers.is_empty()
         || delta.service_records::<RetentionOptions>().next().is_some()
-        || delta.service_records::<PublishedOptions>().next().is_some()
+        || earlier_releases::is_affected_by(delta)
         || delta.service_records::<Probation>().next().is_some()
 }
 
@@ -263,11 +244,13 @@ impl Electorate {
             .map(|broker| broker.id)
             .partition(|id| image.has_service_record::<Probation>(id));
         let voter = |id: NodeId| {
-            let published = RetentionOptions::stored(image, id)
-                .or_else(|| RetentionOptions::of_earlier_release(image, id));
-            let (mut values, former) = published
-                .map(|own| (own.values, own.former.unwrap_or_default()))
-                .unwrap_or_default();
+            let (mut values, former) = match RetentionOptions::stored(image, id) {
+                Some(own) => (own.values, own.former.unwrap_or_default()),
+                None => (
+                    earlier_releases::values(image, id).unwrap_or_default(),
+                    Values::new(),
+                ),
+            };
             let mut former = Vec::from_iter(former);
             let own_configs = image.configs(ConfigResourceType::Broker, &id.to_string());
             for (option, value) in &values {
@@ -328,19 +311,42 @@ impl Electorate {
             .collect()
     }
 
-    /// The values with which the broker would not fall short.
+    /// The values with which the broker would not fall short. A deleting option is omitted while the values that would judge it are unknown.
     fn demands(&self, id: NodeId, options: &RetentionOptions) -> Values {
         let mut values = options.values.clone();
+        let has_others = self.ids().any(|other| other != id);
+        values.retain(|option, _| {
+            let is_unknown = || has_others && self.votes(option, id).is_empty();
+            options.ceilings.contains_key(option) || !options::deletes(option) || !is_unknown()
+        });
         for shortfall in compared().filter_map(|rule| self.shortfall(rule, id, options)) {
             values.insert(shortfall.option.to_owned(), shortfall.applied);
         }
         values
     }
 
-    /// Whether most other brokers had the value `own`, and have replaced it. One broker alone may have lost a line of its file.
-    fn has_omitted(&self, option: &str, id: NodeId, own: &str) -> bool {
+    /// The ceilings of a running process. They never fall, so that no later restart of another broker ends an override.
+    fn raised_ceilings(&self, id: NodeId, options: &RetentionOptions) -> Values {
+        let mut ceilings = self.demands(id, options);
+        for (option, old) in &options.ceilings {
+            let own = options.values.get(option);
+            let is_raised = ceilings.get(option).is_some_and(|new| {
+                let keeps = |value| Keeps::parse(option, value);
+                let both = keeps(old).zip(keeps(new));
+                both.map_or(Some(new) != own, |(old, new)| new.with(old) == new)
+            });
+            if !is_raised {
+                ceilings.insert(option.clone(), old.clone());
+            }
+        }
+        ceilings
+    }
+
+    /// Whether most other brokers had one of this broker's `values`, and have replaced it. One broker alone may have lost a line of its file.
+    fn has_omitted(&self, option: &str, id: NodeId, values: [&str; 2]) -> bool {
         let others = self.voters.iter().filter(|voter| voter.id != id);
-        let is_own = |(name, old): &(String, String)| name == option && old == own;
+        let is_own =
+            |(name, old): &(String, String)| name == option && values.contains(&old.as_str());
         let changed = others
             .filter(|voter| voter.former.iter().any(is_own))
             .count();
@@ -356,7 +362,7 @@ impl Electorate {
     ) -> Option<Shortfall> {
         let own = options.values.get(option)?.as_str();
         let ceiling = options.ceilings.get(option).map(String::as_str);
-        let ceiling = ceiling.filter(|_| !self.has_omitted(option, id, own));
+        let ceiling = ceiling.filter(|ceiling| !self.has_omitted(option, id, [own, ceiling]));
         let others = self.votes(option, id);
         let [own, usual, applied] = if demand == Demand::Same {
             let usual = majority(others).filter(|usual| !usual.is_empty())?;

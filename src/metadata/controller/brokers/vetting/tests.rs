@@ -13,6 +13,8 @@ use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::PartitionId;
 
+mod history;
+
 type Options<'a> = &'a [(&'a str, &'a str)];
 
 const KEEP: Options = &[("log.retention.ms", "-1")];
@@ -519,23 +521,6 @@ fn a_dynamic_config_is_the_operators_choice() {
     assert_eq!(applied(&image, 3), ["log.retention.ms=-1"]);
     set(&mut image, "", "5");
     assert_eq!(label(&image, 3), "none");
-}
-
-#[test]
-fn the_retention_of_release_0_5_counts() {
-    let mut image = cluster_of(&[(1, None), (2, None)]);
-    for id in [1, 2] {
-        // The CBOR of `node.options` with only log.retention.ms=-1.
-        let value = "iQH19PSg9GChcGxvZy5yZXRlbnRpb24ubXNiLTGA";
-        let name = format!("service/node.options/{id}");
-        let kind = ConfigResourceType::Broker;
-        commit(
-            &mut image,
-            &[Record::config(kind, &name, "node.options", value)],
-        );
-    }
-    start(&mut image, 3, &[]);
-    assert_eq!(applied(&image, 3), ["log.retention.ms=-1"]);
 }
 
 #[test]

@@ -134,6 +134,22 @@ pub fn drained_voter_warning(members: &[Member], removed: &Member) -> Option<Str
     })
 }
 
+/// A warning if the removal of a voter leaves two, although an observer could make it three.
+pub fn spare_observer_warning(members: &[Member]) -> Option<String> {
+    let voters = members
+        .iter()
+        .filter(|member| member.role != Role::Observer);
+    let spare = members.iter().find(|member| {
+        member.role == Role::Observer && member.broker == Some(BrokerState::Ready)
+    })?;
+    (voters.count() == 3).then(|| {
+        format!(
+            "two voters tolerate no failure. To keep three, run `dohle voters add {}` before you stop a node",
+            spare.id
+        )
+    })
+}
+
 /// The voters, and whether each one's vote currently counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VoterSet(BTreeMap<i32, bool>);
@@ -265,6 +281,11 @@ mod tests {
         assert!(warning.contains("brokers: node 3."), "{warning}");
         assert_eq!(drained_voter_warning(&members, &members[1]), None);
         assert_eq!(drained_voter_warning(&members[..1], &members[0]), None);
+
+        let mut members = [1, 2, 3, 4].map(|id| member(id, BrokerState::Ready));
+        assert_eq!(spare_observer_warning(&members[..3]), None);
+        members[3].role = Role::Observer;
+        assert!(spare_observer_warning(&members).unwrap().contains("add 4"));
     }
 
     #[test]

@@ -1,0 +1,58 @@
+//! The states that may be either a slip or deliberate. `dohle explain` names them, but does not count them as problems.
+
+use super::node_options::NodeOptions;
+use super::omissions;
+use dohle_base::types::NodeId;
+use dohle_controller::MetadataImage;
+use dohle_controller::records::ConfigResourceType;
+use dohle_controller::vetting::options as vetted;
+use dohle_explain::Finding;
+use dohle_explain::suspects::Slip;
+
+pub(crate) fn notices(image: &MetadataImage) -> Vec<Slip> {
+    let (all, mut notices) = (NodeOptions::published(image), Vec::new());
+    for &id in all.keys() {
+        let mut findings = omissions::notices(id, &all);
+        findings.extend(edge_broker_with_replicas(image, id));
+        findings.extend(own_retention(image, id));
+        notices.extend(findings.into_iter().map(|finding| Slip {
+            is_notice: true,
+            shows_options: true,
+            ..Slip::new(id.0, finding)
+        }));
+    }
+    notices
+}
+
+fn edge_broker_with_replicas(image: &MetadataImage, id: NodeId) -> Option<Finding> {
+    let replicas = image.load(id).replicas;
+    (image.broker(id)?.observes && replicas > 0).then(|| Finding {
+        cause: format!("broker {id} has observer.topics, but still has {replicas} replicas"),
+        evidence: vec!["the cluster moves an edge broker's replicas away. Until then, the broker keeps what most other brokers keep".to_owned()],
+        next: format!("unless broker {id} is meant to be an edge broker, remove observer.topics, and restart it"),
+    })
+}
+
+/// A dynamic config for one broker that decides what is deleted, and that another broker does not have alike.
+fn own_retention(image: &MetadataImage, id: NodeId) -> Vec<Finding> {
+    let others = || {
+        let all = image.brokers();
+        all.filter(|other| other.id != id && !other.observes)
+    };
+    let configs = image.configs(ConfigResourceType::Broker, &id.to_string());
+    let may_lead = image.broker(id).is_some_and(|own| !own.observes);
+    let names = configs.keys().map(|name| name.as_str());
+    let names = names.filter(|name| may_lead && vetted::deletes(name));
+    let finding = |name: &str| {
+        let value = vetted::dynamic(image, id, name)?;
+        let differs = others().any(|other| vetted::dynamic(image, other.id, name) != Some(value));
+        differs.then(|| Finding {
+            cause: format!("{name}={value} is set for broker {id}, but not for all brokers"),
+            evidence: vec!["a partition keeps only what each of its leaders keeps".to_owned()],
+            next: format!(
+                "unless this is intended, run dohle configs reset broker/{id} {name}. To change all brokers, omit /{id} from dohle configs set"
+            ),
+        })
+    };
+    names.filter_map(finding).collect()
+}

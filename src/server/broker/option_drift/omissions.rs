@@ -1,0 +1,206 @@
+//! Reports the options and log directories that a node had at its previous start, and lacks now.
+//!
+//! A missing line or volume looks like a deliberate change. An omission is therefore only a notice, and changes no decision.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use minicbor::{Decode, Encode};
+
+use super::comparison::nodes;
+use super::node_options::NodeOptions;
+use dohle_base::config::{BrokerConfig, Origin};
+use dohle_base::types::{NodeId, TopicId};
+use dohle_controller::vetting::options as vetted;
+use dohle_explain::{Finding, listed};
+
+const OBSERVER_TOPICS: &str = "observer.topics";
+const ROLES: &str = "process.roles";
+
+/// What a process runs with.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Setup {
+    /// The names of the static options that are set. Their values may be secret.
+    #[n(0)]
+    options: BTreeSet<String>,
+    /// The options that can delete data, if they differ from their defaults.
+    #[n(1)]
+    retention: BTreeMap<String, String>,
+    /// The online log directories that have logs, by path.
+    #[n(2)]
+    directories: BTreeMap<String, TopicId>,
+}
+
+/// A log directory of this process.
+pub(super) struct Directory {
+    pub path: String,
+    /// `None` if the directory is offline.
+    pub id: Option<TopicId>,
+    pub has_logs: bool,
+}
+
+impl Setup {
+    pub fn of(config: &BrokerConfig) -> Self {
+        let origins = [Origin::File, Origin::Environment, Origin::CommandLine];
+        let names = origins.into_iter().flat_map(|origin| config.set_by(origin));
+        let mut retention = vetted::values(config);
+        retention.retain(|name, value| {
+            vetted::deletes(name)
+                && vetted::defaults()
+                    .get(name)
+                    .is_some_and(|default| default != value)
+        });
+        Self {
+            options: names.map(str::to_owned).collect(),
+            retention,
+            directories: BTreeMap::new(),
+        }
+    }
+
+    pub fn set_directories(&mut self, all: &[Directory]) {
+        let used = all.iter().filter(|dir| dir.has_logs);
+        let used = used.filter_map(|dir| Some((dir.path.clone(), dir.id?)));
+        self.directories = used.collect();
+    }
+
+    pub fn has_retention(&self) -> bool {
+        !self.retention.is_empty()
+    }
+
+    /// The parts that a later process lacks. A directory may have moved, and an offline one is reported as such.
+    pub fn omitted_by(mut self, later: &Self, directories: &[Directory]) -> Option<Self> {
+        self.options.retain(|name| !later.options.contains(name));
+        self.retention
+            .retain(|name, _| !later.retention.contains_key(name) && !later.options.contains(name));
+        self.directories.retain(|path, id| {
+            let is_same = |dir: &Directory| dir.id.map_or(dir.path == *path, |own| own == *id);
+            !directories.iter().any(is_same)
+        });
+        (self != Self::default()).then_some(self)
+    }
+}
+
+/// The notices about node `id`. `all` has the records of all nodes.
+pub(super) fn notices(id: NodeId, all: &BTreeMap<NodeId, NodeOptions>) -> Vec<Finding> {
+    let Some(omitted) = all.get(&id).and_then(|own| own.omitted.as_ref()) else {
+        return Vec::new();
+    };
+    let directories = omitted.directories.keys().map(|path| Finding {
+        cause: format!("node {id} has started without the log directory that it had at {path}"),
+        evidence: vec!["its replicas are copied again from the other brokers".to_owned()],
+        next: format!(
+            "if the volume is not mounted, or is missing from log.dirs, correct that and restart node {id}. If you have replaced or remounted the disk, no action is needed"
+        ),
+    });
+    directories.chain(of_options(id, omitted, all)).collect()
+}
+
+/// An option that no other node sets was probably removed on purpose. The exceptions are a role, which one node may have alone, and a single node's retention.
+fn of_options(id: NodeId, omitted: &Setup, all: &BTreeMap<NodeId, NodeOptions>) -> Option<Finding> {
+    let mut evidence = BTreeMap::new();
+    for name in &omitted.options {
+        let sets = |own: &NodeOptions| own.setup.iter().any(|its| its.options.contains(name));
+        let others = Vec::from_iter(all.iter().filter(|(_, own)| sets(own)).map(|(id, _)| id));
+        if !others.is_empty() {
+            evidence.insert(name, format!("{name} is set on {}", nodes(others)));
+        } else if [OBSERVER_TOPICS, ROLES].contains(&name.as_str()) {
+            evidence.insert(
+                name,
+                format!("without {name}, a node is an ordinary broker"),
+            );
+        }
+    }
+    for (name, value) in omitted.retention.iter().filter(|_| all.len() == 1) {
+        evidence.insert(name, format!("{name} was {value}, and now has its default"));
+    }
+    let names = Vec::from_iter(evidence.keys().map(|name| (*name).clone()));
+    let drain = match names.iter().any(|name| name == ROLES) {
+        true => format!(
+            ". If it was a dedicated controller, first run `dohle drain {id}`, and unregister its broker afterward"
+        ),
+        false => String::new(),
+    };
+    (!names.is_empty()).then(|| Finding {
+        cause: format!(
+            "node {id} has started without {}, which it had at its previous start",
+            listed(&names)
+        ),
+        evidence: evidence.into_values().collect(),
+        next: format!(
+            "unless this is intended, restore the configuration of node {id}, and restart it{drain}"
+        ),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+    use dohle_base::config::load;
+
+    fn setup(options: &str) -> Setup {
+        let options = Vec::from_iter(options.split_whitespace().map(str::to_owned));
+        Setup::of(&load(None, &options).unwrap())
+    }
+
+    /// The causes after node 1 has restarted with `now`, beside nodes with the options `others`.
+    fn causes(before: Setup, now: &str, dirs: &[Directory], others: &[&str]) -> Vec<String> {
+        let record = |options: &str| {
+            let mut record = NodeOptions::default();
+            record.setup = Some(setup(options));
+            record
+        };
+        let all = (1..).map(NodeId).zip(std::iter::once(&now).chain(others));
+        let mut all = BTreeMap::from_iter(all.map(|(id, options)| (id, record(options))));
+        all.get_mut(&NodeId(1)).unwrap().omitted = before.omitted_by(&setup(now), dirs);
+        let notices = notices(NodeId(1), &all).into_iter();
+        notices.map(|notice| notice.cause).collect()
+    }
+
+    #[test]
+    fn a_missing_line_is_named_unless_the_removal_looks_complete() {
+        let rack = "broker.rack=a";
+        let (roles, hours) = ("process.roles=controller", "log.retention.hours=900");
+        let table: [(&str, &str, &[&str], Option<&str>); 10] = [
+            (rack, "", &["broker.rack=b"], Some("broker.rack")),
+            (rack, "", &[""], None),
+            (rack, "broker.rack=c", &[rack], None),
+            ("", "", &[rack], None),
+            (roles, "", &[""], Some("process.roles")),
+            ("observer.topics=a", "", &[""], Some("observer.topics")),
+            (rack, "", &[], None),
+            (hours, "", &[], Some("log.retention.ms")),
+            (hours, "log.retention.ms=604800000", &[], None),
+            (hours, "", &[""], None),
+        ];
+        for (before, now, others, expected) in table {
+            let expected = expected.map(|name| {
+                format!("node 1 has started without {name}, which it had at its previous start")
+            });
+            let found = causes(setup(before), now, &[], others);
+            assert_eq!(found, Vec::from_iter(expected), "{before} => {now}");
+        }
+    }
+
+    #[test]
+    fn only_a_directory_that_had_logs_is_missed() {
+        let dir = |path: &str, id: Option<u128>, has_logs| Directory {
+            path: path.to_owned(),
+            id: id.map(|id| TopicId(Uuid::from_u128(id))),
+            has_logs,
+        };
+        let mut before = setup("");
+        before.set_directories(&[dir("/a", Some(1), true), dir("/emptied", Some(2), false)]);
+        for (case, now, is_named) in [
+            ("unchanged", dir("/a", Some(1), true), false),
+            ("moved", dir("/b", Some(1), true), false),
+            ("offline", dir("/a", None, false), false),
+            ("unmounted", dir("/a", Some(3), false), true),
+            ("omitted", dir("/emptied", Some(2), false), true),
+        ] {
+            let found = causes(before.clone(), "", &[now], &[""]);
+            assert_eq!(found.len(), usize::from(is_named), "{case}: {found:?}");
+            assert!(found.iter().all(|cause| cause.ends_with(" at /a")));
+        }
+    }
+}
