@@ -294,23 +294,31 @@ fn a_broker_uploads_no_segment_to_a_store_that_the_others_do_not_read() {
 }
 
 #[test]
-fn a_restore_fails_on_the_lost_node_of_a_running_cluster() {
+fn a_restore_fails_only_on_the_lost_node_of_a_running_cluster() {
     let (root, voters) = (tempfile::tempdir().unwrap(), voters::<3>());
-    let mut nodes = [1, 2, 3].map(|id| BrokerProcess::spawn(&format!("{voters} node.id={id}")));
+    let common = format!(
+        "{voters} remote.log.storage.system.enable=true remote.log.storage.url=file://{}/bucket remote.log.backup.interval.ms=500",
+        root.path().display()
+    );
+    let mut nodes = [1, 2, 3].map(|id| BrokerProcess::spawn(&format!("{common} node.id={id}")));
     for node in &nodes {
         node.wait_for("/health/ready", " 200 ");
     }
-    let restore = || {
-        let store = format!("remote.log.storage.url=file://{}", root.path().display());
-        let options = [&voters, "remote.log.storage.system.enable=true", &store];
-        let options = options.into_iter().flat_map(|option| ["--set", option]);
-        let mut command = Command::new(BINARY);
-        printed(command.arg("restore").args(options).current_dir(&root))
+    let restore = |options: &str, expected: &str| {
+        let options = format!("{common} {options}");
+        let found = wait::eventually(expected, || {
+            let (dir, mut command) = (tempfile::tempdir()?, Command::new(BINARY));
+            let options = options.split(' ').flat_map(|option| ["--set", option]);
+            let text = printed(command.arg("restore").args(options).current_dir(&dir));
+            ensure!(text.contains(expected), "{text}");
+            Ok(())
+        });
+        found.unwrap();
     };
+    restore("node.id=1", "restore complete");
     nodes[0].kill();
-    let text = restore();
-    assert!(text.contains("still running on nodes 2 and 3"), "{text}");
+    restore("node.id=1", "still running on nodes 2 and 3");
+    restore("ensemble.voters=", "restore complete");
     nodes[1].kill();
-    let text = restore();
-    assert!(!text.contains("still running"), "{text}");
+    restore("node.id=1", "restore complete");
 }

@@ -205,9 +205,11 @@ impl Client {
         Ok(TopicId(found.context("no such topic")?.topic_id).to_string())
     }
 
+    /// Like a real client, prefers a broker that the metadata lists. An unregistered one still responds.
     pub fn any_broker(&mut self) -> Result<String> {
-        self.metadata()?;
-        Ok(self.bootstrap[0].clone())
+        let listed = Vec::from_iter(self.metadata()?.brokers.values().cloned());
+        let found = self.bootstrap.iter().find(|own| listed.contains(own));
+        Ok(found.unwrap_or(&self.bootstrap[0]).clone())
     }
 
     pub fn leader(&mut self, place: Place) -> Result<String> {

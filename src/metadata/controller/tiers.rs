@@ -223,10 +223,15 @@ impl MetadataDelta {
 
 /// The prefix of all objects of a cluster. It includes the cluster mark, so clusters with the same id can share a bucket.
 pub fn cluster_directory(image: &MetadataImage) -> String {
+    directory_of(image.cluster_id(), image.founding())
+}
+
+/// Like `cluster_directory`, from a cluster's id and mark.
+pub fn directory_of(cluster_id: &str, mark: Option<u64>) -> String {
     let is_safe = |letter: &char| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_');
-    let id = image.cluster_id().chars().filter(is_safe);
+    let id = cluster_id.chars().filter(is_safe);
     let id: String = id.take(MAX_NAME_BYTES).collect();
-    format!("{id}-{:016x}/", image.founding().unwrap_or(0))
+    format!("{id}-{:016x}/", mark.unwrap_or(0))
 }
 
 /// The directory of a new head.

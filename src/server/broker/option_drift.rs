@@ -131,7 +131,7 @@ async fn monitor(service: &OptionDrift, node: &Node) {
             own.omitted.take_if(|_| monotonic_clock() >= omissions_end);
             publish(node, &own).await;
         }
-        if let Some(found) = differences(service, node).await {
+        if let Some(found) = differences(service, node, false).await {
             for due in warnings.due(found, monotonic_clock()) {
                 dohle_base::warn!(
                     cause = %due.cause,
@@ -209,7 +209,11 @@ async fn publish(node: &Node, own: &NodeOptions) {
 }
 
 /// `None` without an active controller, which alone knows the running nodes.
-async fn differences(service: &OptionDrift, node: &Node) -> Option<Vec<Difference>> {
+async fn differences(
+    service: &OptionDrift,
+    node: &Node,
+    is_query: bool,
+) -> Option<Vec<Difference>> {
     let status = node.metadata.status().await.ok()?;
     service.seen_voters.lock().extend(status.voters.nodes());
     let former_voters = service.seen_voters.lock().clone();
@@ -227,8 +231,9 @@ async fn differences(service: &OptionDrift, node: &Node) -> Option<Vec<Differenc
         running: nodes.keys().copied().chain(status.voters.nodes()).collect(),
         nodes,
     };
-    // Stopped nodes add no difference where there is none, so a healthy cluster needs no request.
-    if compare(&inputs).is_empty() {
+    // Only a stopped controller adds a difference where there is none. Its peers log the failed connections, so only a query needs the request.
+    let has_controllers = status.voters.nodes().any(|id| image.broker(id).is_none());
+    if !(is_query && has_controllers) && compare(&inputs).is_empty() {
         return Some(Vec::new());
     }
     let quorum = tokio::time::timeout(QUORUM_TIMEOUT, node.metadata.describe_quorum()).await;
@@ -265,7 +270,7 @@ impl QueryHandler for OptionDrift {
         if !sender.may(Operation::Describe, ResourceType::Cluster, CLUSTER) {
             return None;
         }
-        let mut found = differences(self, node).await?;
+        let mut found = differences(self, node, true).await?;
         found.retain(|difference| may_see(sender, &difference.subject));
         Some(found)
     }

@@ -58,7 +58,7 @@ pub(crate) async fn publish(metadata: &MetadataHandle, me: NodeId, own: Option<&
     }
 }
 
-/// Stores the retention of the brokers that do not publish all of it. Call this after the registration, and before the partitions apply any retention.
+/// Stores the retention of the brokers that do not publish all of it. The first call comes after the registration, and before the partitions apply any retention.
 pub(crate) async fn describe_earlier_releases(node: &Node) {
     let describe = async |id: NodeId| {
         let resource = DescribeConfigsResource::default()
@@ -166,6 +166,7 @@ async fn keep_published(node: &Node, topics_changed: &Notify) {
         let _ = timeout(PUBLISH_INTERVAL, topics_changed.notified()).await;
         let registered = node.metadata().broker(node.id).map(|own| own.incarnation);
         if registered == Some(node.metadata.incarnation()) {
+            describe_earlier_releases(node).await;
             publish(&node.metadata, node.id, own.as_ref()).await;
         }
         sleep(REPORT_INTERVAL).await;

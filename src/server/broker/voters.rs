@@ -10,6 +10,7 @@ use dohle_base::cold::join_all;
 use dohle_base::config::broker::absolute;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::types::NodeId;
+use dohle_controller::tiers::directory_of;
 use dohle_log::ZAB_DIR;
 use dohle_metadata_driver::zab_link::{Address, LinkOptions, voters};
 use dohle_zab::{Hello, PROTOCOL_VERSION, Voters};
@@ -57,22 +58,24 @@ pub(crate) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, Broke
     }
 }
 
-/// Fails if this node is down, and a majority of its `ensemble.voters` still runs a cluster. A new cluster here would serve beside that one.
-pub async fn check_cluster_is_lost(config: &BrokerConfig) -> Result<(), String> {
+/// Fails if this node is down, and a majority of its `ensemble.voters` still runs the cluster that has this `directory` in the bucket. A restored
+/// cluster would serve beside that one.
+pub async fn check_cluster_is_lost(config: &BrokerConfig, directory: &str) -> Result<(), String> {
     // Options that cannot connect show nothing.
     let Ok(options) = LinkOptions::of(config) else {
         return Ok(());
     };
     let greet = |node: i32, address: Address| {
-        let options = &options;
+        // A running node rejects a peer with its own id.
+        let (options, mut own) = (&options, hello(config));
+        own.node = NodeId(i32::MAX);
         async move {
-            let exchange = voters::exchange(options, hello(config), &address);
+            let exchange = voters::exchange(options, own, &address);
             let response = tokio::time::timeout(GREETING_TIMEOUT, exchange).await;
-            let response = response.ok().and_then(Result::ok);
-            (
-                node,
-                response.is_some_and(|(hello, _)| hello.cluster_id.is_some()),
-            )
+            let hello = response.ok().and_then(Result::ok).map(|(hello, _)| hello);
+            let theirs =
+                hello.and_then(|hello| Some(directory_of(&hello.cluster_id?, hello.founding)));
+            (node, theirs.is_some_and(|theirs| theirs == directory))
         }
     };
     let greetings = config.ensemble_voters.iter().map(|voter| {
@@ -82,7 +85,7 @@ pub async fn check_cluster_is_lost(config: &BrokerConfig) -> Result<(), String> 
     check_members(config.node_id, &join_all(greetings).await)
 }
 
-/// `voters` has, for each listed node, whether it responds as a member of a cluster. If this node does, the command runs elsewhere, as a rehearsal.
+/// `voters` has, for each listed node, whether it responds as a member of the cluster. If this node does, the command runs elsewhere, as a rehearsal.
 fn check_members(me: i32, voters: &[(i32, bool)]) -> Result<(), String> {
     let members = voters.iter().filter(|(_, is_member)| *is_member);
     let members = Vec::from_iter(members.map(|(node, _)| node.to_string()));
@@ -90,7 +93,7 @@ fn check_members(me: i32, voters: &[(i32, bool)]) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "the cluster is still running on nodes {}, a majority of ensemble.voters. Start node {me} with empty log directories, and it copies its data from them",
+        "the cluster is still running on nodes {}, a majority of ensemble.voters. If node {me} has lost its disk, start it with empty log directories, and it copies its data from them",
         dohle_explain::listed(&members)
     ))
 }

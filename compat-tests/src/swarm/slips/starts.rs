@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use super::procedures::{
     ADVERTISE_MOVED_LISTENER, Act, MOVE_LISTENER, Procedure, Release, STORE_LISTENERS, on,
 };
-use super::trial::{Trial, lines, standard_lines};
+use super::trial::{NO_LISTENERS, Trial, lines, standard_lines};
 use crate::ensemble::Nodes as _;
 use crate::swarm::checks::{checked_replicas, eventually};
 use crate::swarm::lock;
@@ -105,7 +105,21 @@ impl WrongStart {
             let has_journal_volume = procedure.options.contains("{disks}/journal");
             all.extend(has_journal_volume.then_some(Self::MissingVolume("journal")));
         }
+        if !procedure.is_broker(node) {
+            all.retain(|start| start.applies_to_controller());
+        }
         all
+    }
+
+    /// A dedicated controller has no address for clients. Without `process.roles`, it would open the default port, which the runs cannot share.
+    fn applies_to_controller(self) -> bool {
+        let is_absent = |name: &str| lines(NO_LISTENERS).any(|line| line.0 == name);
+        match self {
+            Self::Copy(copied, _) => !copied.lines.iter().any(|name| is_absent(name)),
+            Self::MissingLine(name) => !is_absent(name) && name != "process.roles",
+            Self::ClosedAddress => false,
+            _ => true,
+        }
     }
 
     /// A message names the slip if it contains one of these.
@@ -126,16 +140,15 @@ impl WrongStart {
     /// Whether the slip has an effect for as long as the node serves. A node recovers its records and its metadata from the others by itself.
     pub fn lasts(self, procedure: &Procedure) -> bool {
         let node = procedure.steps[0].machine;
-        let is_broker = procedure.is_broker(node);
         match self {
-            // A dedicated controller has neither logs nor an address for clients.
+            // A dedicated controller has no logs to miss.
             Self::MissingLine("log.dirs") | Self::MissingVolume(_) | Self::OnlyVolume(_) => {
-                is_broker && procedure.has_run(node)
+                procedure.is_broker(node) && procedure.has_run(node)
             }
-            Self::Copy(copied, _) => {
-                copied.lines.contains(&"node.id") || is_broker && !copied.lines.is_empty()
-            }
-            Self::ClosedAddress | Self::EdgeFile => is_broker,
+            Self::Copy(copied, _) => !copied.lines.is_empty(),
+            Self::ClosedAddress | Self::EdgeFile => true,
+            // An observer needs this listener only to become a voter.
+            Self::MissingLine("ensemble.listener") => false,
             // The other lines change nothing on a new observer: it advertises the address that it binds, and the voters decide the rest.
             Self::MissingLine(name) => procedure.has_run(node) || RETENTION_LINES.contains(&name),
             Self::StoredAddress

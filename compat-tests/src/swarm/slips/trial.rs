@@ -39,6 +39,10 @@ const TEST_OPTIONS: &str = "http.listen={http} listener.security.protocol.map=CL
 const NODE_OPTIONS: &str = "node.id={id} log.dirs={disks}/first,{disks}/second listeners=CLIENT://{client} advertised.listeners=CLIENT://{client}
     log.retention.ms=-1 log.cleanup.policy=compact";
 
+/// The edit that a dedicated controller's file needs.
+pub const NO_LISTENERS: &str =
+    "listeners= advertised.listeners= listener.security.protocol.map= inter.broker.listener.name=";
+
 type File = BTreeMap<String, String>;
 
 pub fn lines(options: &'static str) -> impl Iterator<Item = (&'static str, &'static str)> {
@@ -170,6 +174,9 @@ impl<'a> Trial<'a> {
                 _ => trial.edit(node, standard_lines(node))?,
             }
             trial.edit(node, lines(scenario.procedure.options))?;
+            if !scenario.procedure.is_broker(node) {
+                trial.edit(node, lines(NO_LISTENERS))?;
+            }
         }
         trial.create_peer_certificates()?;
         (1..=nodes).try_for_each(|node| trial.require(on(node, Act::Launch)))?;
@@ -339,6 +346,7 @@ impl<'a> Trial<'a> {
                 self.perform(on(node, Act::Start))?;
                 self.wait(&format!("node {node} is in sync"), || {
                     cluster.http_get(node, "/health/in-sync").is_ok()
+                        || self.is_controller(node) && self.is_ready(node)
                 })
             }
             Act::Edit(options) => self.edit(node, lines(options)),

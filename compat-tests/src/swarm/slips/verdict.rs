@@ -18,6 +18,7 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 use rand::{SeedableRng as _, rngs::StdRng};
 use serde_json::Value;
 
+use super::machines::older_binary;
 use super::procedures::{Act, Promise, on};
 use super::scenario::Slip;
 use super::trial::Trial;
@@ -155,11 +156,20 @@ impl Trial<'_> {
                 return Ok(Survey {
                     ensemble,
                     balance: serde_json::from_str(&cluster.http_get(node, "/balance")?)?,
-                    metadata: cluster.client().metadata()?.clone(),
+                    metadata: self.own_metadata()?,
                 });
             }
         }
         bail!("no node is the active controller")
+    }
+
+    /// A node that has bootstrapped a cluster of its own also responds, but has no topics.
+    fn own_metadata(&self) -> Result<Metadata> {
+        let mut client = self.cluster.client();
+        if client.metadata()?.partitions.is_empty() {
+            client.refresh();
+        }
+        Ok(client.metadata()?.clone())
     }
 
     /// Whether the process on a node's machine has that node's id, and belongs to the trial's cluster.
@@ -339,7 +349,9 @@ impl Trial<'_> {
                     .into_iter()
                     .any(|entry| entry.file_name().to_string_lossy().ends_with("-stray"))
             });
-            if has_strays && serves(node) {
+            // An older release reports no strays.
+            let is_older = older_binary().is_ok_and(|older| older == self.binaries[&node]);
+            if has_strays && serves(node) && !is_older {
                 effects.push(Effect::new(
                     format!("node {node} keeps stray logs"),
                     &["stray"],

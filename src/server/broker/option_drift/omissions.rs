@@ -38,7 +38,21 @@ pub(super) struct Directory {
     pub has_logs: bool,
 }
 
+/// The name under which `vetting::options` has the retention by time.
+fn canonical(name: &str) -> &str {
+    match name {
+        "log.retention.hours" | "log.retention.minutes" => "log.retention.ms",
+        name => name,
+    }
+}
+
 impl Setup {
+    /// The name that the configuration uses for this option.
+    fn spelling(&self, name: &str) -> Option<&String> {
+        let mut names = self.options.iter();
+        names.find(|own| canonical(own) == canonical(name))
+    }
+
     pub fn of(config: &BrokerConfig) -> Self {
         let origins = [Origin::File, Origin::Environment, Origin::CommandLine];
         let names = origins.into_iter().flat_map(|origin| config.set_by(origin));
@@ -68,9 +82,9 @@ impl Setup {
 
     /// The parts that a later process lacks. A directory may have moved, and an offline one is reported as such.
     pub fn omitted_by(mut self, later: &Self, directories: &[Directory]) -> Option<Self> {
-        self.options.retain(|name| !later.options.contains(name));
+        self.options.retain(|name| later.spelling(name).is_none());
         self.retention
-            .retain(|name, _| !later.retention.contains_key(name) && !later.options.contains(name));
+            .retain(|name, _| later.spelling(name).is_none());
         self.directories.retain(|path, id| {
             let is_same = |dir: &Directory| dir.id.map_or(dir.path == *path, |own| own == *id);
             !directories.iter().any(is_same)
@@ -98,7 +112,7 @@ pub(super) fn notices(id: NodeId, all: &BTreeMap<NodeId, NodeOptions>) -> Vec<Fi
 fn of_options(id: NodeId, omitted: &Setup, all: &BTreeMap<NodeId, NodeOptions>) -> Option<Finding> {
     let mut evidence = BTreeMap::new();
     for name in &omitted.options {
-        let sets = |own: &NodeOptions| own.setup.iter().any(|its| its.options.contains(name));
+        let sets = |own: &NodeOptions| own.setup.iter().any(|its| its.spelling(name).is_some());
         let others = Vec::from_iter(all.iter().filter(|(_, own)| sets(own)).map(|(id, _)| id));
         if !others.is_empty() {
             evidence.insert(name, format!("{name} is set on {}", nodes(others)));
@@ -110,7 +124,8 @@ fn of_options(id: NodeId, omitted: &Setup, all: &BTreeMap<NodeId, NodeOptions>) 
         }
     }
     for (name, value) in omitted.retention.iter().filter(|_| all.len() == 1) {
-        evidence.insert(name, format!("{name} was {value}, and now has its default"));
+        let line = omitted.spelling(name).unwrap_or(name);
+        evidence.insert(line, format!("{name} was {value}, and now has its default"));
     }
     let names = Vec::from_iter(evidence.keys().map(|name| (*name).clone()));
     let drain = match names.iter().any(|name| name == ROLES) {
@@ -161,7 +176,7 @@ mod tests {
     fn a_missing_line_is_named_unless_the_removal_looks_complete() {
         let rack = "broker.rack=a";
         let (roles, hours) = ("process.roles=controller", "log.retention.hours=900");
-        let table: [(&str, &str, &[&str], Option<&str>); 10] = [
+        let table: [(&str, &str, &[&str], Option<&str>); 11] = [
             (rack, "", &["broker.rack=b"], Some("broker.rack")),
             (rack, "", &[""], None),
             (rack, "broker.rack=c", &[rack], None),
@@ -169,7 +184,8 @@ mod tests {
             (roles, "", &[""], Some("process.roles")),
             ("observer.topics=a", "", &[""], Some("observer.topics")),
             (rack, "", &[], None),
-            (hours, "", &[], Some("log.retention.ms")),
+            (hours, "", &[], Some("log.retention.hours")),
+            (hours, "log.retention.hours=168", &[], None),
             (hours, "log.retention.ms=604800000", &[], None),
             (hours, "", &[""], None),
         ];

@@ -106,6 +106,13 @@ impl Cluster {
 }
 
 #[test]
+fn a_stopped_dedicated_controller_is_reported() {
+    let voters = &list("124");
+    let cluster = Cluster::new("124", &[voters, voters, voters]);
+    cluster.assert_reports(&["~controller is down: node 4 => start node 4"]);
+}
+
+#[test]
 fn healthy_clusters_have_no_differences() {
     let three = &list("123");
     Cluster::new("1", &[""]).assert_reports(&[]);

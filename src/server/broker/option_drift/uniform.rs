@@ -9,6 +9,7 @@ use super::node_options::NodeOptions;
 use super::values::{has_rule, is_suspect_for};
 use dohle_base::config::{BrokerConfig, ReplicaSelector};
 use dohle_base::types::NodeId;
+pub(super) use dohle_controller::vetting::earlier_releases::RELEASE;
 use dohle_controller::vetting::options as vetted;
 use dohle_explain::options::{Difference, Subject};
 
@@ -17,8 +18,6 @@ const BROKER_LISTENER: &str = "inter.broker.listener.name";
 const HTTP_TLS: &str = "http.tls";
 const REPLICA_SELECTOR: &str = "replica.selector.class";
 const UNVETTED: [&str; 3] = [BROKER_LISTENER, HTTP_TLS, REPLICA_SELECTOR];
-/// Not an option.
-pub(super) const RELEASE: &str = "release";
 
 /// The entries for `NodeOptions::values`, in a form that does not depend on spelling or order.
 pub(super) fn published(config: &BrokerConfig) -> BTreeMap<String, String> {

@@ -35,6 +35,9 @@ pub(super) fn compare(inputs: &Inputs<'_>) -> Vec<Difference> {
             .iter()
             .filter_map(|voter| moved(inputs, voter)),
     );
+    if found.is_empty() {
+        found.extend(stopped_controllers(inputs));
+    }
     found
 }
 
@@ -252,6 +255,23 @@ fn idle_controllers(inputs: &Inputs<'_>) -> Option<Difference> {
         next: format!(
             "add {} to ensemble.voters, and run `dohle explain` again for the command that adds a voter. For an observer, set process.roles=broker",
             nodes(&idle)
+        ),
+    })
+}
+
+/// Voters that are down, and that no finding about a broker names.
+fn stopped_controllers(inputs: &Inputs<'_>) -> Option<Difference> {
+    let is_stopped =
+        |id: &NodeId| !inputs.running.contains(id) && inputs.image.broker(*id).is_none();
+    let stopped = Ids::from_iter(inputs.voters.nodes().filter(is_stopped));
+    (!stopped.is_empty()).then(|| Difference {
+        subject: Subject::Voters,
+        may_be_temporary: true,
+        cause: format!("a dedicated controller is down: {}", nodes(&stopped)),
+        evidence: vec![voters_evidence(inputs)],
+        next: format!(
+            "start {}. If it is already running, its log reports why it cannot join",
+            nodes(&stopped)
         ),
     })
 }

@@ -1,4 +1,4 @@
-//! Proves that the other brokers read the store to which this broker uploads segments. `dohle_tiered_logic::location` decides.
+//! Proves that the other brokers read the store to which this broker writes segments and their lists. `dohle_tiered_logic::location` decides.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -151,10 +151,6 @@ pub(crate) fn run(config: &BrokerConfig, args: &RestoreArgs) -> Result<(), Strin
     let archive = Archive::open(config)?;
     // The archive's connections may depend on this runtime, so keep the runtime until the restore has finished.
     let runtime = dohle_node::build(1).map_err(|error| error.to_string())?;
-    if !args.dry_run && !args.force {
-        let lost = run_on(&runtime, dohle_broker::check_cluster_is_lost(config));
-        lost.map_err(|error| format!("{error}\nA restore creates a second cluster. To replace the running one, stop all of its nodes first"))?;
-    }
     let request = Request {
         cluster: args.cluster.as_deref(),
         scope: Scope {
@@ -167,6 +163,11 @@ pub(crate) fn run(config: &BrokerConfig, args: &RestoreArgs) -> Result<(), Strin
     };
     let planned = || run_on(&runtime, Restore::plan(config, &archive, request));
     let mut restore = showing(&archive.status, planned)?;
+    // Single topics are restored on a temporary node, beside the running cluster.
+    if !args.dry_run && !args.force && args.topic.is_empty() {
+        let lost = dohle_broker::check_cluster_is_lost(config, &restore.plan.cluster);
+        run_on(&runtime, lost).map_err(|error| format!("{error}\nA restore creates a second cluster. To rehearse one, add --set ensemble.voters="))?;
+    }
     print_plan(&restore.plan, args.output);
     print_notes(
         &restore.plan.metadata.saved.keep_retention(config),

@@ -13,6 +13,9 @@ use dohle_base::types::NodeId;
 /// The options that release 0.5 publishes if they are set.
 const PUBLISHED: [&str; 3] = [RETENTION_MS, RETENTION_BYTES, AUTHORIZER];
 
+/// The entry in `node.options` that only later releases have. It is not an option.
+pub const RELEASE: &str = "release";
+
 /// The part of `node.options` that has the values.
 #[derive(Encode, Decode)]
 pub(super) struct PublishedOptions {
@@ -58,12 +61,27 @@ fn process(image: &MetadataImage, id: NodeId) -> Option<u64> {
     Some(image.broker(id)?.incarnation.as_u64_pair().1)
 }
 
+/// Whether the broker's last process that has published anything runs release 0.5. After a rollback, its `RetentionOptions` are outdated.
+pub(super) fn runs(image: &MetadataImage, id: NodeId) -> bool {
+    let published = image.service_record::<PublishedOptions>(&id).ok().flatten();
+    let registered = image.broker(id);
+    published.is_some_and(|own| !own.values.contains_key(RELEASE))
+        && registered.is_some_and(|own| RetentionOptions::of_process(image, own).is_none())
+}
+
+fn is_described(image: &MetadataImage, id: NodeId) -> bool {
+    described(image, id).map(|known| known.process) == process(image, id)
+}
+
+/// Whether the broker's values of `options` are unknown, or are those of an earlier process.
+pub(super) fn needs_description(image: &MetadataImage, id: NodeId) -> bool {
+    runs(image, id) && !is_described(image, id)
+}
+
 /// The running brokers whose options have to be requested.
 pub fn undescribed(image: &MetadataImage) -> Vec<NodeId> {
     let ids = super::vetted(image).map(|broker| broker.id);
-    let ids = ids.filter(|id| !image.has_service_record::<RetentionOptions>(id));
-    ids.filter(|id| described(image, *id).map(|known| known.process) != process(image, *id))
-        .collect()
+    ids.filter(|id| needs_description(image, *id)).collect()
 }
 
 /// Stores a broker's response. The value of an option that has a dynamic config is not the static one, and is dropped.
@@ -90,6 +108,15 @@ pub(super) fn values(image: &MetadataImage, id: NodeId) -> Option<Values> {
     values.extend(described(image, id).into_iter().flat_map(|own| own.values));
     values.remove(STORE);
     Some(values)
+}
+
+/// Like `values`, without those of an earlier process. Those still count as a broker's vote until it is described again.
+pub(super) fn values_of_last_process(image: &MetadataImage, id: NodeId) -> Values {
+    let mut values = values(image, id).unwrap_or_default();
+    if !is_described(image, id) {
+        values.retain(|name, _| options().all(|described| described != name));
+    }
+    values
 }
 
 pub(super) fn is_affected_by(delta: &MetadataDelta) -> bool {

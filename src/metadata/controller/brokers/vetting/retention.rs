@@ -81,7 +81,7 @@ pub struct RetentionOptions {
     #[n(1)]
     pub(super) values: Values,
     /// The most that the others can demand of this process: the most that they have demanded since it started. An option has no ceiling until
-    /// another broker's value is known. Empty until the cluster has a partition.
+    /// the other brokers' values are known. Empty until the cluster has a partition.
     #[n(2)]
     ceilings: Values,
     /// For the store, and each deleting option, that a restart has changed, the value before the last change.
@@ -115,15 +115,16 @@ impl RetentionOptions {
 
     fn with_ceilings(&self, image: &MetadataImage, id: NodeId) -> Self {
         let (mut record, stored) = (self.clone(), Self::stored(image, id));
+        let is_current = |stored: &Self| stored.process == self.process;
+        let stored = stored.filter(|own| is_current(own) || !earlier_releases::runs(image, id));
         record.former = stored.as_ref().and_then(|stored| self.former_after(stored));
         if image.partition_count() == 0 {
-            let is_current = |stored: &Self| stored.process == self.process;
             return stored.filter(is_current).unwrap_or(record);
         }
         let electorate = Electorate::of(image);
         // A new broker has no ceilings yet. Any other is held to what its previous process applied.
         record.ceilings = match stored {
-            Some(stored) if stored.process == self.process => {
+            Some(stored) if is_current(&stored) => {
                 let ceilings = electorate.raised_ceilings(id, &stored);
                 return Self { ceilings, ..stored };
             }
@@ -141,7 +142,7 @@ impl RetentionOptions {
         }
         let (mut values, defaults) = (self.values.clone(), options::defaults());
         values.retain(|option, own| !options::deletes(option) || defaults.get(option) != Some(own));
-        values.extend(earlier_releases::values(image, id).unwrap_or_default());
+        values.extend(earlier_releases::values_of_last_process(image, id));
         values
     }
 
@@ -227,6 +228,7 @@ struct Voter {
     values: Values,
     /// The deleting options and values that a restart, or a dynamic config for this broker, has replaced.
     former: Vec<(String, String)>,
+    needs_description: bool,
 }
 
 /// The brokers that have a say: all that are registered, except edge brokers and those on probation. A broker that is down keeps its say, so that a
@@ -244,7 +246,8 @@ impl Electorate {
             .map(|broker| broker.id)
             .partition(|id| image.has_service_record::<Probation>(id));
         let voter = |id: NodeId| {
-            let (mut values, former) = match RetentionOptions::stored(image, id) {
+            let stored = RetentionOptions::stored(image, id);
+            let (mut values, former) = match stored.filter(|_| !earlier_releases::runs(image, id)) {
                 Some(own) => (own.values, own.former.unwrap_or_default()),
                 None => (
                     earlier_releases::values(image, id).unwrap_or_default(),
@@ -267,7 +270,12 @@ impl Electorate {
                     }
                 }
             }
-            Voter { id, values, former }
+            Voter {
+                id,
+                values,
+                former,
+                needs_description: earlier_releases::needs_description(image, id),
+            }
         };
         let ceilings = |id: NodeId| {
             let mut values = RetentionOptions::stored(image, id)?.ceilings;
@@ -276,6 +284,7 @@ impl Electorate {
                 id: NodeId::NONE,
                 values,
                 former: Vec::new(),
+                needs_description: false,
             })
         };
         let is_inherited = established.is_empty();
@@ -311,13 +320,15 @@ impl Electorate {
             .collect()
     }
 
-    /// The values with which the broker would not fall short. A deleting option is omitted while the values that would judge it are unknown.
+    /// The values with which the broker would not fall short. An option is omitted while the values that would judge it are unknown.
     fn demands(&self, id: NodeId, options: &RetentionOptions) -> Values {
         let mut values = options.values.clone();
-        let has_others = self.ids().any(|other| other != id);
+        let others = || self.voters.iter().filter(|voter| voter.id != id);
+        let is_incomplete = others().any(|voter| voter.needs_description);
         values.retain(|option, _| {
-            let is_unknown = || has_others && self.votes(option, id).is_empty();
-            options.ceilings.contains_key(option) || !options::deletes(option) || !is_unknown()
+            let is_unknown =
+                || is_incomplete && earlier_releases::options().any(|name| name == option);
+            options.ceilings.contains_key(option) || !is_unknown()
         });
         for shortfall in compared().filter_map(|rule| self.shortfall(rule, id, options)) {
             values.insert(shortfall.option.to_owned(), shortfall.applied);

@@ -61,19 +61,23 @@ fn a_former_edge_broker_is_judged_like_a_new_one() {
     }
 }
 
-/// Three brokers of release 0.5, with `log.retention.ms=-1`.
+/// Starts a broker of release 0.5, with `log.retention.ms=-1`.
+fn start_earlier(image: &mut MetadataImage, id: i32) {
+    let mut command = broker_at(id, 9000 + id as u16);
+    command.incarnation = Uuid::from_u128(9000 + u128::from(image.applied().0));
+    run(image, Command::RegisterBroker(command));
+    // The CBOR of `node.options`.
+    let value = "iQH19PSg9GChcGxvZy5yZXRlbnRpb24ubXNiLTGA";
+    let (kind, name) = (
+        ConfigResourceType::Broker,
+        format!("service/node.options/{id}"),
+    );
+    commit(image, &[Record::config(kind, &name, "node.options", value)]);
+}
+
 fn earlier_cluster() -> MetadataImage {
     let mut image = cluster_of(&[]);
-    for id in 1..=3 {
-        let command = broker_at(id, 9000 + id as u16);
-        run(&mut image, Command::RegisterBroker(command));
-        // The CBOR of `node.options`.
-        let value = "iQH19PSg9GChcGxvZy5yZXRlbnRpb24ubXNiLTGA";
-        let name = format!("service/node.options/{id}");
-        let kind = ConfigResourceType::Broker;
-        let record = Record::config(kind, &name, "node.options", value);
-        commit(&mut image, &[record]);
-    }
+    (1..=3).for_each(|id| start_earlier(&mut image, id));
     partition_of(&mut image, &[1, 2, 3], &[1, 2, 3], 1);
     image
 }
@@ -125,4 +129,20 @@ fn an_upgrade_keeps_a_deliberate_difference() {
     upgrade(&mut image, 2, &[], "delete");
     upgrade(&mut image, 3, &[], "delete");
     assert!(image.lasting_objections().next().is_none());
+}
+
+#[test]
+fn the_records_from_before_a_rollback_do_not_count() {
+    for (before, now, expected) in [
+        ("delete", "compact", &NEITHER[..]),
+        ("compact", "delete", &[]),
+    ] {
+        let mut image = earlier_cluster();
+        for id in 1..=3 {
+            upgrade(&mut image, id, &[("log.cleanup.policy", before)], before);
+        }
+        (1..=3).for_each(|id| start_earlier(&mut image, id));
+        upgrade(&mut image, 1, &[], now);
+        assert_eq!(applied(&image, 1), expected, "{before}");
+    }
 }
