@@ -355,7 +355,7 @@ fn an_edited_first_user_is_reported_but_an_administrators_change_is_not() {
             voters: &Voters::of([NodeId(1)]),
             former_voters: BTreeSet::new(),
             unregistered: BTreeSet::new(),
-            running: BTreeSet::new(),
+            running: [NodeId(1)].into(),
             nodes: [(NodeId(1), own.clone())].into(),
         });
         assert_eq!(
