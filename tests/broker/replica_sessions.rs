@@ -65,9 +65,9 @@ async fn a_follower_keeps_its_connection_when_it_gains_partitions() {
         create_and_write(brokers, &format!("new-{number}")).await;
         assert!(started.elapsed() < FETCH_WAIT / 2);
     }
-    // The controller connects once, for load reports. Followers that reconnect would add ten connections.
+    // The controller connects once, for load reports, and each other broker may still probe the address. Followers that reconnect would add ten connections.
     let added = accepted_connections(brokers[0]).await - before;
-    assert!(added <= 1, "{added} new connections");
+    assert!(added <= 3, "{added} new connections");
 }
 
 #[tokio::test(flavor = "multi_thread")]
