@@ -45,6 +45,7 @@ const UNSUPERVISED: &[(&str, usize)] = &[
     ("services/registry/service/replica.rs", 2),
     ("services/tiered/service/reader.rs", 4),
     ("services/tiered/service/sharing.rs", 1),
+    ("services/tiered/service/store_report.rs", 1),
     ("services/tiered/service/topic_restore/requests.rs", 1),
     ("services/zones/service/leaders.rs", 1),
     ("services/zones/service/session.rs", 2),

@@ -15,9 +15,9 @@ pub(crate) fn free_address() -> String {
 
 pub(crate) struct BrokerProcess {
     pub(crate) kafka: String,
-    http: String,
+    pub(crate) http: String,
     process: Option<Process>,
-    dir: tempfile::TempDir,
+    pub(crate) dir: tempfile::TempDir,
 }
 
 impl BrokerProcess {

@@ -304,21 +304,73 @@ fn a_restore_fails_only_on_the_lost_node_of_a_running_cluster() {
     for node in &nodes {
         node.wait_for("/health/ready", " 200 ");
     }
-    let restore = |options: &str, expected: &str| {
+    nodes[1].run("topics create orders", "created");
+    let restore_with = |flags: &[&str], options: &str, expected: &str| {
         let options = format!("{common} {options}");
         let found = wait::eventually(expected, || {
             let (dir, mut command) = (tempfile::tempdir()?, Command::new(BINARY));
             let options = options.split(' ').flat_map(|option| ["--set", option]);
-            let text = printed(command.arg("restore").args(options).current_dir(&dir));
+            command.arg("restore").args(flags).args(options);
+            let text = printed(command.current_dir(&dir));
             ensure!(text.contains(expected), "{text}");
             Ok(())
         });
         found.unwrap();
     };
-    restore("node.id=1", "restore complete");
+    let restore = |options: &str, expected: &str| restore_with(&[], options, expected);
+    restore_with(&["--topic", "orders"], "node.id=1", "restore complete");
     nodes[0].kill();
+    restore_with(&["--topic", "orders"], "node.id=1", "still running");
     restore("node.id=1", "still running on nodes 2 and 3");
     restore("ensemble.voters=", "restore complete");
     nodes[1].kill();
     restore("node.id=1", "restore complete");
+}
+
+#[test]
+fn explain_names_a_producer_that_still_writes_to_the_source_of_a_promoted_topic() {
+    let [source, target] = [(); 2].map(|()| BrokerProcess::start("log.level=info"));
+    let link = |line: &str, expected: &str| {
+        let mut command = Command::new(BINARY);
+        command.arg("link").args(line.split(' '));
+        command.args(["--set", &format!("http.listen={}", target.http)]);
+        let text = printed(command.current_dir(target.dir.path()));
+        assert!(text.contains(expected), "{text}");
+    };
+    source.run("topics create orders", "created");
+    source.run("produce orders copied", "");
+    link(&format!("create old --from {}", source.kafka), "mirroring");
+    link("promote old", "orders is promoted");
+    target.run("produce orders moved", "");
+    await_output(&target, "explain", "no problems found");
+    source.run("produce orders forgotten", "");
+    target.run("explain", "promoted topic orders lacks records");
+    target.run("explain orders", "from offset 1 onward");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_new_broker_that_cannot_read_the_tiered_segments_is_suspect() {
+    let voters = voters::<1>();
+    // The URL is the same, but leads to another directory in each process.
+    let common = format!(
+        "{voters} remote.log.storage.system.enable=true remote.log.storage.url=file:///proc/self/cwd/share log.retention.check.interval.ms=100"
+    );
+    let first = BrokerProcess::start(&common);
+    first.run(
+        "topics create old --partitions 1 --config remote.storage.enable=true --config local.retention.ms=1",
+        "created",
+    );
+    first.run("produce old first", "");
+    await_output(&first, "topics describe old --json", r#""local_start":1"#);
+
+    let second = BrokerProcess::start(&format!("{common} node.id=2"));
+    await_output(
+        &first,
+        "explain",
+        "broker 2 cannot read the tiered segments",
+    );
+    let shares = [&first, &second].map(|broker| broker.dir.path().join("share"));
+    std::os::unix::fs::symlink(&shares[0], &shares[1]).unwrap();
+    await_log(&second, "broker is no longer suspect");
 }

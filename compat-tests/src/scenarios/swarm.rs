@@ -97,6 +97,10 @@ const PINNED_SLIPS: &[&str] = &[
     "restart-broker/with-stored-address",
     "restart-broker/with-old-partitions",
     "restart-broker/as-edge-broker",
+    "migrate-from-redpanda/step-7-on-machine-21",
+    "restart-controller/without-process.roles",
+    "restart-with-tiered-storage/with-old-share",
+    "add-broker-with-tiered-storage/without-share",
     "upgrade-first-node/without-log.cleanup.policy",
     "add-newer-broker/without-log.cleanup.policy",
 ];

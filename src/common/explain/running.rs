@@ -9,6 +9,8 @@ use crate::partition::outage_evidence;
 
 /// The tagged field: empty in a request, a list of `RunningNode` in the response.
 pub const TAG: i32 = 9571;
+/// The tagged field that has the cluster mark in a response. It distinguishes two clusters with the same `cluster.id`.
+pub const MARK_TAG: i32 = 9584;
 
 /// A node that is running, but does not serve the client that asks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

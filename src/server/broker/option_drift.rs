@@ -49,8 +49,6 @@ use warnings::Warnings;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long after its start a node publishes its omissions.
-const OMISSIONS_MS: i64 = 24 * 3_600_000;
 
 #[derive(Clone)]
 pub(crate) struct OptionDrift {
@@ -74,6 +72,7 @@ impl Service for OptionDrift {
     fn hooks(&self, _config: &BrokerConfig, hooks: &mut Hooks) {
         hooks.on_query(self.clone());
         hooks.on_query(crate::running_nodes::RunningNodes);
+        hooks.on_query(crate::running_nodes::ClusterMark);
         hooks.on_query(crate::user_access::UserAccess);
     }
 
@@ -99,11 +98,9 @@ async fn monitor(service: &OptionDrift, node: &Node) {
     let (config, image) = (node.config(), node.metadata());
     let mut own = NodeOptions::of(&config, node.metadata.incarnation());
     let previous = stored(&image, node.id).unwrap_or_default();
+    own.note_omissions(&previous, &directories(node), node.now());
     own.authorities = previous.authorities;
-    let setups = previous.setup.zip(own.setup.as_ref());
-    own.omitted = setups.and_then(|(before, now)| before.omitted_by(now, &directories(node)));
     warn_of_omissions(&image, node.id, &own);
-    let omissions_end = monotonic_clock().plus_ms(OMISSIONS_MS);
     let (ca_file, previous) = (config.ensemble_tls_ca_file.clone(), previous.first_users);
     // The comparison hashes passwords.
     let compared =
@@ -128,7 +125,7 @@ async fn monitor(service: &OptionDrift, node: &Node) {
             if let Some(setup) = &mut own.setup {
                 setup.set_directories(&directories(node));
             }
-            own.omitted.take_if(|_| monotonic_clock() >= omissions_end);
+            own.expire_omissions(node.now());
             publish(node, &own).await;
         }
         if let Some(found) = differences(service, node, false).await {

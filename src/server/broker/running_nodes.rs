@@ -1,4 +1,4 @@
-//! Serves the query for running nodes that Kafka's metadata omits, so that `dohle explain` does not report them as down.
+//! Serves the queries with which `dohle explain` tells a node that is down from one that Kafka's metadata omits, or that runs another cluster.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::option_drift::NodeOptions;
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
-use dohle_explain::running::{Obstacle, RunningNode, TAG};
+use dohle_explain::running::{MARK_TAG, Obstacle, RunningNode, TAG};
 use dohle_node::Node;
 use dohle_node::peer_requests::{PeerRequest, QueryHandler, Sender};
 use dohle_security::authorizer::CLUSTER;
@@ -41,6 +41,28 @@ impl QueryHandler for RunningNodes {
             nodes.retain(|omitted| connected.contains(&omitted.id));
         }
         Some(nodes)
+    }
+}
+
+/// Needs no permission, like the cluster id.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ClusterMark;
+
+impl PeerRequest for ClusterMark {
+    const NAME: &'static str = "diagnostics.mark";
+    const TAG: i32 = MARK_TAG;
+    type Response = u64;
+
+    fn decode(_: &[u8]) -> Option<Self> {
+        Some(Self)
+    }
+}
+
+impl QueryHandler for ClusterMark {
+    type Request = Self;
+
+    async fn respond(&self, node: &Node, _: &dyn Sender, _: Self) -> Option<u64> {
+        node.metadata().founding()
     }
 }
 

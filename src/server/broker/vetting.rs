@@ -321,7 +321,10 @@ fn suspect_brokers(image: &MetadataImage) -> Vec<Slip> {
         is_unreachable: matches!(objection, Objection::Unreachable { .. }),
         shows_options: matches!(
             objection,
-            Objection::Deletes(_) | Objection::Rejects(_) | Objection::Access(_)
+            Objection::Deletes(_)
+                | Objection::Rejects(_)
+                | Objection::Access(_)
+                | Objection::Store(_)
         ),
         ..Slip::new(
             id.0,

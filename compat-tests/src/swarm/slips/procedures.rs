@@ -8,6 +8,7 @@ mod options;
 mod recovery;
 
 use self::Act::*;
+pub use self::options::TIERED_ON_SHARE;
 use crate::swarm::cluster::LINK_SOURCE;
 
 /// The machine of a single node outside the cluster, from which a cluster link copies.
@@ -90,6 +91,8 @@ pub enum Condition {
     OpenListenerIsUnused,
     /// The bucket has every record that was acknowledged before the wait.
     BackedUp,
+    /// Every partition of the plain topic has records that are only in the bucket.
+    Tiered,
     /// The source has all acknowledged offsets of the plain topic.
     SourceHasRecords,
     /// This many seconds have passed since the operator last stopped a node.

@@ -218,10 +218,17 @@ impl Trial<'_> {
         }
         self.change_clients(ClientChange::Start, 1);
         self.check_promises().context("after the migration")?;
-        self.check_names(|_| {
+        self.check_names(|trial| {
             let description = format!("only the source has {left_behind} records");
             let effect = Effect::new(description, &["are missing on this cluster"]);
-            Vec::from_iter((left_behind > 0).then(|| effect.or_printed()))
+            // Only the commands can report the records once the link is deleted.
+            let has_link = trial.command(1, "dohle link status old").is_ok();
+            let effect = if has_link {
+                effect
+            } else {
+                effect.or_printed()
+            };
+            Vec::from_iter((left_behind > 0).then_some(effect))
         })
     }
 

@@ -10,9 +10,10 @@ use rand::{SeedableRng as _, rngs::StdRng};
 use rustix::process::Signal;
 
 use super::procedures::{
-    ADVERTISE_MOVED_LISTENER, Act, MOVE_LISTENER, Procedure, Release, STORE_LISTENERS, on,
+    ADVERTISE_MOVED_LISTENER, Act, MOVE_LISTENER, Procedure, Release, STORE_LISTENERS,
+    TIERED_ON_SHARE, on,
 };
-use super::trial::{NO_LISTENERS, Trial, lines, standard_lines};
+use super::trial::{NO_LISTENERS, TEST_OPTIONS, Trial, lines, standard_lines};
 use crate::ensemble::Nodes as _;
 use crate::swarm::checks::{checked_replicas, eventually};
 use crate::swarm::lock;
@@ -65,6 +66,10 @@ pub enum WrongStart {
     /// `log.dirs` has only this directory.
     OnlyVolume(&'static str),
     MissingJournal,
+    /// The mount point of the bucket is empty.
+    MissingShare,
+    /// The mount point of the bucket has a copy from before the start.
+    OldShare,
     /// The disks are from before the deletion of a key, whose tombstone has expired.
     OldSnapshot,
     /// The same for only the partitions' directories.
@@ -90,6 +95,9 @@ impl WrongStart {
         let file = standard_lines(node).chain(lines(procedure.options));
         all.extend(file.map(|(name, _)| Self::MissingLine(name)));
         all.push(Self::ClosedAddress);
+        if procedure.options == TIERED_ON_SHARE {
+            all.extend([Self::MissingShare, Self::OldShare]);
+        }
         if procedure.has_run(node) && !procedure.setup.contains(&on(node, Act::EraseDisks)) {
             all.extend(["first", "second"].map(Self::MissingVolume));
             all.extend(["first", "second"].map(Self::OnlyVolume));
@@ -111,14 +119,25 @@ impl WrongStart {
         all
     }
 
-    /// A dedicated controller has no address for clients. Without `process.roles`, it would open the default port, which the runs cannot share.
+    /// A dedicated controller has no address for clients.
     fn applies_to_controller(self) -> bool {
         let is_absent = |name: &str| lines(NO_LISTENERS).any(|line| line.0 == name);
         match self {
             Self::Copy(copied, _) => !copied.lines.iter().any(|name| is_absent(name)),
-            Self::MissingLine(name) => !is_absent(name) && name != "process.roles",
+            Self::MissingLine(name) => !is_absent(name),
             Self::ClosedAddress => false,
             _ => true,
+        }
+    }
+
+    /// Whether the node has no replicas before its start, and must not get any.
+    pub fn must_stay_empty(self, procedure: &Procedure) -> bool {
+        let is_new = !procedure.has_run(procedure.steps[0].machine);
+        match self {
+            Self::MissingLine("process.roles") => true,
+            Self::MissingLine(name) => is_new && RETENTION_LINES.contains(&name),
+            Self::MissingShare | Self::ClosedAddress => is_new,
+            _ => false,
         }
     }
 
@@ -133,6 +152,7 @@ impl WrongStart {
             Self::StoredAddress => vec!["dynamic"],
             Self::MissingJournal | Self::MissingVolume("journal") => vec!["journal"],
             Self::MissingVolume(_) | Self::OnlyVolume(_) => vec!["log.dirs", "mounted"],
+            Self::MissingShare | Self::OldShare => vec!["remote.log.storage.url"],
             Self::OldSnapshot | Self::OldPartitions => vec!["metadata", "records"],
         }
     }
@@ -146,7 +166,7 @@ impl WrongStart {
                 procedure.is_broker(node) && procedure.has_run(node)
             }
             Self::Copy(copied, _) => !copied.lines.is_empty(),
-            Self::ClosedAddress | Self::EdgeFile => true,
+            Self::ClosedAddress | Self::EdgeFile | Self::MissingShare | Self::OldShare => true,
             // An observer needs this listener only to become a voter.
             Self::MissingLine("ensemble.listener") => false,
             // The other lines change nothing on a new observer: it advertises the address that it binds, and the voters decide the rest.
@@ -170,6 +190,8 @@ impl fmt::Display for WrongStart {
             Self::MissingVolume(name) => write!(f, "without-{name}-volume"),
             Self::OnlyVolume(name) => write!(f, "with-only-{name}-volume"),
             Self::MissingJournal => write!(f, "without-journal"),
+            Self::MissingShare => write!(f, "without-share"),
+            Self::OldShare => write!(f, "with-old-share"),
             Self::OldSnapshot => write!(f, "from-old-snapshot"),
             Self::OldPartitions => write!(f, "with-old-partitions"),
         }
@@ -271,7 +293,23 @@ impl Trial<'_> {
                     self.cluster.signal(original, Signal::CONT)?;
                 }
             }
+            WrongStart::MissingLine("process.roles") => {
+                // The runs cannot share the default port, which the node would otherwise open.
+                file.remove("process.roles");
+                for (name, value) in standard_lines(node).chain(lines(TEST_OPTIONS)) {
+                    file.insert(name.to_owned(), self.expand(value, on(node, Act::Start))?);
+                }
+            }
             WrongStart::MissingLine(name) => drop(file.remove(name)),
+            WrongStart::MissingShare => {
+                self.hide(self.share(node))?;
+                fs::create_dir(self.share(node))?;
+            }
+            WrongStart::OldShare => {
+                self.hide(self.share(node))?;
+                self.copy_bucket()?;
+                fs::rename(self.cluster.dir.join("earlier"), self.share(node))?;
+            }
             WrongStart::EdgeFile => {
                 file.retain(|name, _| !RETENTION_LINES.contains(&name.as_str()));
                 let added = lines("observer.topics=.* broker.rack=branch");

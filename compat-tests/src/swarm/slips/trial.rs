@@ -15,8 +15,11 @@ use dohle_testkit::process::log_tail;
 use dohle_testkit::{http, wait};
 use rustix::process::Signal;
 
-use super::procedures::{Act, CLUSTER_OPTIONS, Condition, Promise, SOURCE, Step, on};
+use super::procedures::{
+    Act, CLUSTER_OPTIONS, Condition, Promise, SOURCE, Step, TIERED_ON_SHARE, on,
+};
 use super::scenario::{Scenario, Slip};
+use super::starts::WrongStart;
 use crate::binary;
 use crate::ensemble::Nodes as _;
 use crate::swarm::client::TIMEOUT;
@@ -33,7 +36,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 pub const MACHINES: u16 = 5;
 
 /// The options that only the test needs. No slip removes them, so no node falls back to a default port.
-const TEST_OPTIONS: &str = "http.listen={http} listener.security.protocol.map=CLIENT:PLAINTEXT inter.broker.listener.name=CLIENT
+pub const TEST_OPTIONS: &str = "http.listen={http} listener.security.protocol.map=CLIENT:PLAINTEXT inter.broker.listener.name=CLIENT
     leader.imbalance.check.interval.seconds=1 auto.rebalance.disk.percent=100";
 /// The records are 30 days old. Only `log.retention.ms` keeps those of the plain topic, and only `log.cleanup.policy` those of the compacted one.
 const NODE_OPTIONS: &str = "node.id={id} log.dirs={disks}/first,{disks}/second listeners=CLIENT://{client} advertised.listeners=CLIENT://{client}
@@ -167,6 +170,10 @@ impl<'a> Trial<'a> {
         cluster.note(&scenario.to_string());
         for node in (1..=MACHINES).chain([SOURCE]) {
             cluster.add(node)?;
+            if scenario.procedure.options == TIERED_ON_SHARE {
+                fs::create_dir_all(cluster.bucket())?;
+                std::os::unix::fs::symlink(cluster.bucket(), trial.share(node))?;
+            }
             trial.install(node, scenario.procedure.release)?;
             trial.edit(node, lines(cluster::OPTIONS).chain(lines(TEST_OPTIONS)))?;
             match (nodes, node) {
@@ -239,10 +246,23 @@ impl<'a> Trial<'a> {
             1 => self.is_ready_or_exits(1)?,
             _ => self.stopped.union(&self.erased).count() <= 1,
         };
-        if is_available {
-            self.check_promises().context("after the slip")?;
+        match self.scenario.slip {
+            _ if !is_available => Ok(()),
+            // The node cannot serve the tiered records of the partitions that it leads. They are read after the correction.
+            Slip::Start(WrongStart::MissingShare | WrongStart::OldShare) => self.check_service(),
+            _ => self.check_promises(),
         }
+        .context("after the slip")?;
         self.check_naming()?;
+        let procedure = self.scenario.procedure;
+        if matches!(self.scenario.slip, Slip::Start(start) if start.must_stay_empty(procedure)) {
+            let node = procedure.steps[0].machine;
+            let violation = Violation::new(
+                "a misconfigured node has got replicas",
+                format!("node {node}"),
+            );
+            ensure!(!self.survey()?.has_replicas(node), violation);
+        }
         if self.correct()? || !is_available {
             self.check_promises().context("after the correction")?;
         }
@@ -494,6 +514,11 @@ impl<'a> Trial<'a> {
                     connections.is_none_or(|count| count == 0.0)
                 }),
                 Condition::BackedUp => self.is_backed_up(began),
+                Condition::Tiered => self
+                    .command(node, "dohle topics describe plain --json")
+                    .is_ok_and(|text| {
+                        text.contains("local_start") && !text.contains(r#""local_start":0"#)
+                    }),
                 Condition::SourceHasRecords => self.source_has_records(),
                 Condition::StoppedFor(seconds) => self.stopped_at.elapsed().as_secs() >= seconds,
                 Condition::Prints(line, words) => self
@@ -514,6 +539,11 @@ impl<'a> Trial<'a> {
 
     pub fn disks(&self, node: u16) -> PathBuf {
         self.cluster.with(node, |node| node.disks())
+    }
+
+    /// The mount point of the bucket.
+    pub fn share(&self, node: u16) -> PathBuf {
+        self.cluster.with(node, |node| node.dir.join("share"))
     }
 
     fn edit(

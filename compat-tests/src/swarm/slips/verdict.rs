@@ -195,11 +195,15 @@ impl Trial<'_> {
         file.is_some_and(|file| file.contains_key("process.roles"))
     }
 
-    pub(super) fn check_promises(&self) -> Result<()> {
+    pub(super) fn check_service(&self) -> Result<()> {
         self.let_cluster_react()?;
         self.cluster.note("checks");
         self.check_quorum()?;
-        self.check_writes()?;
+        self.check_writes()
+    }
+
+    pub(super) fn check_promises(&self) -> Result<()> {
+        self.check_service()?;
         self.forget_closed_listeners();
         checks::safety(self.shared, &mut self.cluster.client())
     }
@@ -207,7 +211,12 @@ impl Trial<'_> {
     /// A node that cannot open its listener still replicates, but its replicas cannot be read until its next start. Neither can the followers of a
     /// node without the object store. Its leaders are still read.
     fn forget_closed_listeners(&self) {
-        let has_store = |node: &u16| self.launched[node].contains_key("remote.log.storage.url");
+        let has_store = |node: &u16| {
+            let options = ["remote.log.storage.system.enable", "remote.log.storage.url"];
+            options
+                .iter()
+                .all(|name| self.launched[node].contains_key(*name))
+        };
         let is_tiered = self.started.keys().any(has_store);
         let lacking = self
             .started

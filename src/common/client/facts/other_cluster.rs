@@ -2,13 +2,14 @@
 
 use super::{gaps, soon};
 use crate::{Address, Client, ClientError, Link, shown};
-use dohle_protocol::messages::MetadataRequest;
+use dohle_explain::running::MARK_TAG;
+use dohle_protocol::messages::{DescribeClusterRequest, MetadataRequest};
 
 /// Connects to a broker. During a diagnosis, fails if another cluster responds, so that no probe uses the connection.
 pub(crate) async fn connect(client: &Client, address: &Address) -> Result<Link, ClientError> {
     let mut link = client.connect(address).await?;
     if gaps::is_diagnosing()
-        && let Some(other) = other_cluster_id(client, &mut link, &[]).await?
+        && let Some(other) = other_cluster_id(client, &mut link, None).await?
     {
         return Err(ClientError::Other(format!(
             "{}: the address belongs to a broker of another cluster, {other}",
@@ -18,12 +19,12 @@ pub(crate) async fn connect(client: &Client, address: &Address) -> Result<Link, 
     Ok(link)
 }
 
-/// The cluster id at the other end of `link`, if both ids are known and differ. Two clusters can have the same `cluster.id`, so a cluster is also
-/// another one if it lists brokers, but none of those that are `running` here.
+/// The cluster id at the other end of `link`, if that is known to be another cluster. Two clusters can have the same `cluster.id`, but not the same
+/// cluster mark.
 pub(super) async fn other_cluster_id(
     client: &Client,
     link: &mut Link,
-    running: &[i32],
+    own_mark: Option<u64>,
 ) -> Result<Option<String>, ClientError> {
     let own = client.brokers.lock().cluster_id.clone();
     let own = own.filter(|id| !id.is_empty());
@@ -35,11 +36,18 @@ pub(super) async fn other_cluster_id(
         let response = link.connection.call(&request, version).await;
         response.map_err(|error| link.failed(error))
     });
-    let response = response.await?;
-    let theirs = response.cluster_id.as_deref().map(str::to_owned);
-    let mut listed = response.brokers.iter().map(|broker| broker.node_id.0);
-    let is_separate = !running.is_empty()
-        && !response.brokers.is_empty()
-        && !listed.any(|id| running.contains(&id));
-    Ok(theirs.filter(|id| !id.is_empty() && (*id != own || is_separate)))
+    let theirs = response.await?.cluster_id.as_deref().map(str::to_owned);
+    let has_other_mark = match own_mark.filter(|_| theirs.as_ref() == Some(&own)) {
+        Some(own) => mark(link).await.is_some_and(|theirs| theirs != own),
+        None => false,
+    };
+    Ok(theirs.filter(|id| !id.is_empty() && (*id != own || has_other_mark)))
+}
+
+async fn mark(link: &mut Link) -> Option<u64> {
+    let version = link.version::<DescribeClusterRequest>().ok()?;
+    let request =
+        DescribeClusterRequest::default().with_unknown_tagged_field(MARK_TAG, Vec::new().into());
+    let response = link.connection.call(&request, version).await.ok()?;
+    serde_json::from_slice(response.unknown_tagged_fields.get(&MARK_TAG)?).ok()
 }

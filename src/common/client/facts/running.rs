@@ -13,7 +13,7 @@ use crate::{Address, Client, ClientError, To, shown};
 use dohle_base::cold::join_all;
 use dohle_explain::Finding;
 use dohle_explain::broker::{BrokerFacts, State};
-use dohle_explain::running::{self, Obstacle, RunningNode, TAG};
+use dohle_explain::running::{self, MARK_TAG, Obstacle, RunningNode, TAG};
 use dohle_protocol::messages::DescribeClusterRequest;
 
 /// Short, because a hanging broker has already delayed the report, and a timeout adds no information.
@@ -44,14 +44,16 @@ pub fn with_running_nodes<'a>(
             running::add_query_error(&reason, &mut findings);
             Vec::new()
         });
-        let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
-        let alive = &Vec::from_iter(alive.map(|facts| facts.id));
         let absent = addresses_of_absent(client, brokers).await;
+        let mark = match absent {
+            Some(_) => own_mark(client, brokers).await,
+            None => None,
+        };
         let probes = absent
             .unwrap_or_default()
             .into_iter()
             .map(|(id, address)| async move {
-                (id, shown(&address), occupant(client, &address, alive).await)
+                (id, shown(&address), occupant(client, &address, mark).await)
             });
         for (id, address, found) in join_all(probes).await {
             let is_fenced = |facts: &BrokerFacts| facts.id == id && facts.state == State::Fenced;
@@ -110,6 +112,12 @@ async fn addresses_of_absent(
     Some(addresses)
 }
 
+async fn own_mark(client: &Client, brokers: &[BrokerFacts]) -> Option<u64> {
+    let alive = brokers.iter().find(|facts| facts.state == State::Alive)?;
+    let query = send_query(client, To::Broker(alive.id), MARK_TAG, Vec::new());
+    timeout(RETRY_TIMEOUT, query).await.ok()?.ok()?
+}
+
 /// The listener at an absent broker's address.
 enum Occupant {
     /// Has this cluster id.
@@ -119,10 +127,10 @@ enum Occupant {
 }
 
 /// The connection is not pooled, because requests for any broker would then use it.
-async fn occupant(client: &Client, address: &Address, running: &[i32]) -> Option<Occupant> {
+async fn occupant(client: &Client, address: &Address, mark: Option<u64>) -> Option<Occupant> {
     let probe = async {
         let mut link = client.connect(address).await?;
-        other_cluster_id(client, &mut link, running).await
+        other_cluster_id(client, &mut link, mark).await
     };
     match timeout(RETRY_TIMEOUT, probe).await.ok()? {
         Ok(other) => Some(other.map_or(Occupant::Process, Occupant::OtherCluster)),

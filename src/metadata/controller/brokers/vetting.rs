@@ -8,6 +8,7 @@
 //! | `broker.retention` | each broker, before it registers | its static values of the compared options (`options.rs`, `retention.rs`) |
 //! | `broker.described` | a broker that starts beside one of an earlier release | that broker's values, which it does not publish (`earlier_releases.rs`) |
 //! | `broker.reachability` | each witness | the brokers to which it cannot connect (`reachability.rs`) |
+//! | `broker.store` | each broker that has an object store | whether it finds the tiered segments that the others find (`store.rs`) |
 //! | `broker.probation` | the controller adds it, and a witness removes it | marks a broker that has registered without replicas |
 //! | `removed.directories` | the controller | the log directories of unregistered brokers |
 //!
@@ -22,6 +23,7 @@ pub mod options;
 pub(crate) mod probation;
 pub mod reachability;
 pub mod retention;
+pub mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -61,6 +63,7 @@ pub struct ConnectionFailure<'a> {
 #[derive(Default)]
 struct Verdicts {
     witnesses: BTreeSet<NodeId>,
+    with_store: BTreeSet<NodeId>,
     /// By the unreachable broker, and then by the witness.
     failures: BTreeMap<NodeId, BTreeMap<NodeId, reachability::Failure>>,
     objections: BTreeMap<NodeId, Objection>,
@@ -87,12 +90,13 @@ impl fmt::Debug for CachedVerdicts {
 
 /// Whether replaying the record can change a verdict.
 pub(crate) fn depends_on(record: &Record) -> bool {
-    const RECORDS: [&str; 5] = [
+    const RECORDS: [&str; 6] = [
         DescribedOptions::NAME,
         RetentionOptions::NAME,
         PublishedOptions::NAME,
         Reachability::NAME,
         Probation::NAME,
+        store::StoreReport::NAME,
     ];
     match record {
         Record::RegisterBroker(_) | Record::BrokerChange(_) | Record::UnregisterBroker(_) => true,
@@ -117,8 +121,10 @@ impl Verdicts {
             .filter_map(|broker| Some((broker.id, RetentionOptions::of_process(image, broker)?)))
             .collect_map();
         let witnesses = published.keys().filter(|id| !probations.contains_key(id));
+        let with_store = published.iter().filter(|(_, own)| own.has_store());
         let mut verdicts = Self {
             witnesses: witnesses.copied().collect(),
+            with_store: with_store.map(|(id, _)| *id).collect(),
             ..Self::default()
         };
         for witness in &verdicts.witnesses {
@@ -140,7 +146,10 @@ impl Verdicts {
                 access::objection(image, &electorate, broker, values)
             };
             let is_unproved = || verdicts.witnesses.iter().any(|id| *id != broker.id);
+            let own = published.get(&broker.id);
+            let was_controller = own.is_some_and(RetentionOptions::is_former_controller);
             let on_probation = || match probations.get(&broker.id)?.was_removed {
+                _ if was_controller => Some(Objection::FormerController),
                 true => Some(Objection::Removed),
                 false => is_unproved().then_some(Objection::Unproved),
             };
@@ -149,6 +158,7 @@ impl Verdicts {
                 .or_else(|| verdicts.shared_address(image, broker, &probations))
                 .or_else(falls_short)
                 .or_else(differs_in_access)
+                .or_else(|| store::failure(image, broker.id).map(Objection::Store))
                 .or_else(on_probation);
             verdicts
                 .objections
@@ -237,6 +247,17 @@ impl MetadataImage {
     /// Whether this broker's reports about other brokers count.
     pub fn is_witness(&self, id: NodeId) -> bool {
         self.verdicts().witnesses.contains(&id)
+    }
+
+    /// The other witnesses with whose object store that of broker `me` is compared. A suspect one counts only if `me` is suspect too, as both are
+    /// if the only two brokers differ.
+    pub fn store_witnesses(&self, me: NodeId) -> impl Iterator<Item = NodeId> {
+        let verdicts = self.verdicts();
+        let all = verdicts
+            .witnesses
+            .intersection(&verdicts.with_store)
+            .copied();
+        all.filter(move |id| *id != me && (self.is_suspect(me) || !self.is_suspect(*id)))
     }
 
     /// The witnesses' reports that they cannot connect to this broker's current process.

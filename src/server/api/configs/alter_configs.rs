@@ -20,6 +20,7 @@ use dohle_controller::command::{
 };
 use dohle_controller::delta::ConfigResource;
 use dohle_controller::records::ConfigResourceType;
+use dohle_controller::vetting::options::config_deletes;
 use dohle_data_plane::RequestContext;
 use dohle_security::Operation;
 
@@ -100,12 +101,41 @@ async fn decide(
     if resources.is_empty() {
         return Ok(Vec::new());
     }
+    let image = ctx.node.metadata();
+    let resets = resources.iter().map(|one| {
+        let (kind, name) = (one.resource.kind, &one.resource.name);
+        (
+            one.resource.clone(),
+            omitted_retention(image.configs(kind, name), &one.configs),
+        )
+    });
+    let resets = Vec::from_iter(resets);
+    drop(image);
     let command = Command::ReplaceConfigs(ReplaceConfigs {
         resources,
         validate_only,
     });
-    match submit(ctx, command, None).await? {
-        Reply::AlterConfigs(outcomes) => Ok(outcomes),
-        _ => Err(unexpected()),
+    let Reply::AlterConfigs(outcomes) = submit(ctx, command, None).await? else {
+        return Err(unexpected());
+    };
+    for ((resource, previous), outcome) in resets.iter().zip(&outcomes) {
+        if outcome.is_ok() && !validate_only && !previous.is_empty() {
+            dohle_base::warn!(
+                resource_type = ?resource.kind,
+                resource_name = %resource.name,
+                %previous,
+                client_id = ctx.client_id(),
+                "AlterConfigs has reset the retention configs that it omitted; unless this is intended, set them again"
+            );
+        }
     }
+    Ok(outcomes)
+}
+
+/// The `stored` configs that decide what is deleted, and that the request omits, as `name=value`.
+fn omitted_retention(stored: &ConfigOverrides, requested: &[ConfigEntry]) -> String {
+    let omitted = stored.iter().filter(|(name, _)| {
+        config_deletes(name) && requested.iter().all(|config| config.name != **name)
+    });
+    Vec::from_iter(omitted.map(|(name, value)| format!("{name}={value}"))).join(" ")
 }

@@ -58,9 +58,12 @@ pub(crate) struct NodeOptions {
     pub(super) tls_failure: Option<String>,
     #[n(14)]
     pub(super) setup: Option<Setup>,
-    /// The parts of the previous process's setup that this process lacks.
+    /// The parts of the earlier processes' setups that this process lacks.
     #[n(15)]
     pub(super) omitted: Option<Setup>,
+    /// When a start has last added to `omitted`, in milliseconds since the epoch.
+    #[n(16)]
+    pub(super) omitted_at: Option<i64>,
 }
 
 impl ServiceRecord for NodeOptions {
@@ -83,7 +86,7 @@ pub(super) fn address(host: &str, port: u16) -> String {
 }
 
 impl NodeOptions {
-    /// Leaves `first_users`, `directory`, `is_voter`, `authorities`, `tls_failure`, `omitted` and the setup's directories empty.
+    /// Leaves `first_users`, `directory`, `is_voter`, `authorities`, `tls_failure`, the omissions and the setup's directories empty.
     pub fn of(config: &BrokerConfig, incarnation: Uuid) -> Self {
         let voters = config.ensemble_voters.iter();
         let voters = voters.map(|voter| (NodeId(voter.node), address(&voter.host, voter.port)));
@@ -108,6 +111,7 @@ impl NodeOptions {
             tls_failure: None,
             setup: Some(Setup::of(config)),
             omitted: None,
+            omitted_at: None,
         }
     }
 

@@ -9,12 +9,14 @@ use minicbor::{Decode, Encode};
 use super::comparison::nodes;
 use super::node_options::NodeOptions;
 use dohle_base::config::{BrokerConfig, Origin};
-use dohle_base::types::{NodeId, TopicId};
+use dohle_base::types::{NodeId, TimestampMs, TopicId};
 use dohle_controller::vetting::options as vetted;
 use dohle_explain::{Finding, listed};
 
 const OBSERVER_TOPICS: &str = "observer.topics";
 const ROLES: &str = "process.roles";
+/// How long a node publishes its omissions.
+const NOTICE_MS: u64 = 24 * 3_600_000;
 
 /// What a process runs with.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -81,7 +83,7 @@ impl Setup {
     }
 
     /// The parts that a later process lacks. A directory may have moved, and an offline one is reported as such.
-    pub fn omitted_by(mut self, later: &Self, directories: &[Directory]) -> Option<Self> {
+    fn omitted_by(mut self, later: &Self, directories: &[Directory]) -> Option<Self> {
         self.options.retain(|name| later.spelling(name).is_none());
         self.retention
             .retain(|name, _| later.spelling(name).is_none());
@@ -90,6 +92,39 @@ impl Setup {
             !directories.iter().any(is_same)
         });
         (self != Self::default()).then_some(self)
+    }
+}
+
+impl NodeOptions {
+    /// Compares this process with the `previous` one. A restart does not end a notice, unless it restores the omitted part.
+    pub(super) fn note_omissions(&mut self, previous: &Self, dirs: &[Directory], now: TimestampMs) {
+        let (Some(mut before), Some(own)) = (previous.setup.clone(), &self.setup) else {
+            return;
+        };
+        let mut previous = previous.clone();
+        previous.expire_omissions(now);
+        let earlier = previous.omitted.unwrap_or_default();
+        // The directory on an empty mount point is not missed once the volume is back.
+        before.directories.retain(|path, _| {
+            let original = earlier.directories.get(path);
+            original.is_none_or(|id| dirs.iter().all(|dir| dir.id != Some(*id)))
+        });
+        let is_new = before.clone().omitted_by(own, dirs).is_some();
+        before.options.extend(earlier.options);
+        before.retention.extend(earlier.retention);
+        before.directories.extend(earlier.directories);
+        self.omitted = before.omitted_by(own, dirs);
+        let since = previous.omitted_at.filter(|_| !is_new).unwrap_or(now.0);
+        self.omitted_at = self.omitted.is_some().then_some(since);
+    }
+
+    pub(super) fn expire_omissions(&mut self, now: TimestampMs) {
+        if self
+            .omitted_at
+            .is_some_and(|at| at.abs_diff(now.0) >= NOTICE_MS)
+        {
+            (self.omitted, self.omitted_at) = (None, None);
+        }
     }
 }
 
@@ -130,7 +165,7 @@ fn of_options(id: NodeId, omitted: &Setup, all: &BTreeMap<NodeId, NodeOptions>) 
     let names = Vec::from_iter(evidence.keys().map(|name| (*name).clone()));
     let drain = match names.iter().any(|name| name == ROLES) {
         true => format!(
-            ". If it was a dedicated controller, first run `dohle drain {id}`, and unregister its broker afterward"
+            ". If it was a dedicated controller, first run `dohle drain {id}` if it has replicas, and unregister its broker afterward"
         ),
         false => String::new(),
     };
@@ -195,6 +230,36 @@ mod tests {
             });
             let found = causes(setup(before), now, &[], others);
             assert_eq!(found, Vec::from_iter(expected), "{before} => {now}");
+        }
+    }
+
+    #[test]
+    fn a_notice_lasts_across_restarts_until_it_is_corrected_or_expires() {
+        const HOUR: i64 = 3_600_000;
+        let mut record = NodeOptions::default();
+        for (hour, options, disk, expected) in [
+            (0, "broker.rack=a", 1, (0, 0)),
+            (1, "", 1, (1, 0)),
+            (2, "", 1, (1, 0)),
+            (3, "broker.rack=a", 2, (0, 1)),
+            (4, "broker.rack=a", 2, (0, 1)),
+            (5, "broker.rack=a", 1, (0, 0)),
+            (6, "", 1, (1, 0)),
+            (29, "", 1, (1, 0)),
+            (30, "", 1, (0, 0)),
+        ] {
+            let dirs = [Directory {
+                path: "/a".to_owned(),
+                id: Some(TopicId(Uuid::from_u128(disk))),
+                has_logs: true,
+            }];
+            let previous = std::mem::take(&mut record);
+            record.setup = Some(setup(options));
+            record.note_omissions(&previous, &dirs, TimestampMs(hour * HOUR));
+            record.setup.as_mut().unwrap().set_directories(&dirs);
+            let omitted = record.omitted.clone().unwrap_or_default();
+            let counts = (omitted.options.len(), omitted.directories.len());
+            assert_eq!(counts, expected, "hour {hour}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Adds failing cluster links, and stopped or damaged mirror topics, to `dohle explain`.
+//! Adds failing cluster links, stopped or damaged mirror topics, and forgotten producers to `dohle explain`.
 
 use std::collections::BTreeSet;
 
@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::damage;
+use crate::forgotten_producers::{Uncopied, UncopiedQuery};
 use dohle_client::facts::send_query;
 use dohle_client::facts::services::{Explainer, Inquiry, Target};
 use dohle_client::{Client, To};
@@ -20,7 +21,7 @@ use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
 const MAX_ERRORS: usize = 5;
-const MAX_TOPICS: usize = 100;
+pub(super) const MAX_TOPICS: usize = 100;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct StoppedMirror {
@@ -162,6 +163,9 @@ impl Explainer for LinkFailures {
                     findings.push(stopped_mirror(&link, &topic, causes));
                 }
             }
+            let uncopied: Vec<Uncopied> = query(inquiry.client, UncopiedQuery::TAG).await;
+            let uncopied = uncopied.into_iter().filter(|one| is_shown(&one.topic));
+            findings.extend(uncopied.map(Uncopied::into_finding));
             for topic in &failures.damaged_mirrors {
                 if is_shown(topic) {
                     findings.push(damaged_mirror(topic));

@@ -18,6 +18,7 @@ pub mod defaults;
 mod early_groups;
 mod epochs;
 mod findings;
+mod forgotten_producers;
 mod groups;
 mod http;
 mod imported;
@@ -155,6 +156,7 @@ impl Service for ClusterLinks {
         hooks.on_query(restored_source::LineageQueries);
         hooks.on_query(findings::StoppedMirrors);
         hooks.on_query(findings::LinkFailures);
+        hooks.on_query(forgotten_producers::SourceWrites(self.clone()));
     }
 
     fn routes(&self, _: &HttpState) -> Routes {

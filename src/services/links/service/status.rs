@@ -325,14 +325,18 @@ fn of_topic(
         // Skip a race with another producer that is already reported. Some of the records beyond the checkpoint then came from this cluster.
         let ends = ends.filter(|(_, from)| !has_raced(topic, key, *from));
         if let Some((there, from)) = ends.filter(|(source_end, from)| source_end.end > from.there) {
-            shown.troubles.push(format!(
-                "{key}: the source cluster has records from offset {} onward that are missing on this cluster ({} in total)",
-                from.there,
-                there.end - from.there
-            ));
+            shown.troubles.push(describe_uncopied(key, from, there));
         }
     }
     shown
+}
+
+pub(super) fn describe_uncopied(key: &TopicPartition, from: Written, there: SourceEnd) -> String {
+    format!(
+        "{key}: the source cluster has records from offset {} onward that are missing on this cluster ({} in total)",
+        from.there,
+        there.end - from.there
+    )
 }
 
 #[cfg(test)]

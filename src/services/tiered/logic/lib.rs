@@ -24,6 +24,7 @@ pub mod producers;
 pub mod purge;
 mod replaced;
 pub mod sealed;
+pub mod sharing;
 pub mod succession;
 pub mod sweep;
 pub mod table;

@@ -25,6 +25,7 @@ pub mod restore;
 mod sharing;
 pub mod status;
 mod store;
+mod store_report;
 mod supervisor;
 pub mod topic_restore;
 mod uploader;
@@ -128,6 +129,7 @@ impl Service for TieredStorage {
         hooks.on_peer_request(Arc::clone(&self.backup_requests));
         hooks.on_peer_request(Arc::new(TopicLookup));
         hooks.on_peer_request(Arc::new(sharing::ProbeReader(Arc::clone(&self.reader))));
+        hooks.on_peer_request(Arc::new(store_report::ListFinder(Arc::clone(&self.reader))));
         hooks.on_peer_request(Arc::new(kept::requests::KeptHandler));
         let unrecorded = Arc::clone(&self.restores.unrecorded);
         hooks.before_deletion(Arc::new(kept::periods::BeforeDeletion(unrecorded)));
@@ -175,7 +177,7 @@ impl Service for TieredStorage {
         let store = ownership.start(context, bucket, &runtime);
         let expiry = adopted::delete_expired(Arc::clone(&context.node), Arc::clone(&store));
         runtime.spawn(tasks.until_shutdown("adopted-segments", expiry));
-        let location = location::watch(Arc::clone(&context.node), Arc::clone(&store));
+        let location = store_report::run(Arc::clone(&context.node), Arc::clone(&store));
         runtime.spawn(tasks.until_done("bucket-location", location));
         let logs = context.node.partitions.logs().stores().iter();
         let log_dirs = logs.map(|store| Arc::clone(store.dir())).collect();

@@ -1,9 +1,7 @@
-//! Runs the check of `dohle_tiered_logic::location` until it has passed once: in the background, and before each upload of a segment.
+//! Runs the check of `dohle_tiered_logic::location` before each upload of a segment, until it has passed once.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use crate::store::Store;
 use dohle_base::config::table_options::WAREHOUSE_URL;
@@ -13,9 +11,6 @@ use dohle_controller::tiers::cluster_directory;
 use dohle_node::Node;
 use dohle_tiered_logic::backup::BackupStore as _;
 use dohle_tiered_logic::{ErrorKind, TierError, location};
-
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The path of a `file://` store, if it does not exist. Blocks on the disk.
 pub(crate) fn missing_directory(bucket: &Bucket) -> Option<&str> {
@@ -73,17 +68,6 @@ pub(crate) async fn check(node: &Node, store: &Store) -> Result<(), TierError> {
         store.is_confirmed.fetch_or(is_confirmed, Relaxed);
     }
     Ok(())
-}
-
-/// Reports a misconfigured store early, before this broker leads a tiered partition.
-pub(crate) async fn watch(node: Arc<Node>, store: Arc<Store>) {
-    while !store.is_confirmed.load(Relaxed) {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        if let Err(error) = check(&node, &store).await {
-            dohle_base::warn!(url = store.bucket.url(), %error, "object store check failed; this broker uploads no segments until it passes");
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-    }
 }
 
 #[cfg(test)]

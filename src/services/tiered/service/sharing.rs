@@ -1,27 +1,28 @@
-//! Proves that the other brokers read the store to which this broker writes segments and their lists. `dohle_tiered_logic::location` decides.
+//! Writes and reads the probes of `dohle_tiered_logic::sharing`, before this broker writes a segment, a list or a backup.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
 
-use crate::reader::Reader;
 use crate::store::Store;
 use dohle_base::cold::join_all;
-use dohle_base::types::{NodeId, Zxid};
+use dohle_base::types::NodeId;
 use dohle_controller::tiers::cluster_directory;
+use dohle_host::monotonic_clock;
 use dohle_node::Node;
 use dohle_node::peer_requests::{self, PeerHandler, PeerRequest, PeerResponse};
 use dohle_tiered_logic::objects::Objects as _;
-use dohle_tiered_logic::{ErrorKind, TierError, location};
+use dohle_tiered_logic::sharing::{self, Proof, Reader, Verdict};
+use dohle_tiered_logic::{ErrorKind, TierError};
 
-const MAX_READERS: usize = 8;
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The brokers' processes with which the check has last passed. A restart of one of them repeats the check.
 #[derive(Debug, Default)]
-pub(crate) struct Sharing(tokio::sync::Mutex<Vec<(NodeId, Zxid)>>);
+pub(crate) struct Sharing(tokio::sync::Mutex<Proof>);
 
 /// Asks whether the probe of broker `node` has this content. The response is `None` without a store, and if the store fails.
 #[derive(Serialize, Deserialize)]
@@ -35,37 +36,38 @@ impl PeerRequest for ReadProbe {
     type Response = Option<bool>;
 }
 
-/// Brokers of release 0.5 do not respond, and so do not count.
+/// Returns once this broker may write.
 pub(crate) async fn check(node: &Node, store: &Store) -> Result<(), TierError> {
-    let mut proved = store.sharing.0.lock().await;
-    let image = node.metadata();
-    let others = image
-        .brokers()
-        .filter(|other| other.id != node.id && other.is_active() && !other.observes);
-    let readers = Vec::from_iter(others.take(MAX_READERS).map(|one| (one.id, one.epoch)));
-    if readers.iter().all(|reader| proved.contains(reader)) {
+    let mut proof = store.sharing.0.lock().await;
+    let readers = || sharing::readers(&node.metadata(), node.id);
+    if !proof.is_due(&readers(), monotonic_clock()) {
         return Ok(());
     }
-    let key = location::probe_key(&cluster_directory(&image), node.id);
-    let request = ReadProbe {
+    let key = sharing::probe_key(&cluster_directory(&node.metadata()), node.id);
+    let request = &ReadProbe {
         node: node.id.0,
         content: rand::random::<u64>().to_string(),
     };
     store.put(&key, request.content.clone().into()).await?;
-    let read = async |(id, _): &(NodeId, Zxid)| {
-        let response = peer_requests::send(node, *id, &request);
-        let response = tokio::time::timeout(READ_TIMEOUT, response).await;
-        Some((*id, response.ok()?.ok()?.value?))
+    let written = monotonic_clock();
+    let read = |reader: Reader| async move {
+        let response = timeout(READ_TIMEOUT, peer_requests::send(node, reader.0, request)).await;
+        let response = response.ok().and_then(Result::ok);
+        (reader, response.and_then(|response| response.value))
     };
-    let reads = join_all(readers.iter().map(read)).await;
+    let verdict = loop {
+        let reads = join_all(readers().into_iter().map(read)).await;
+        match proof.on_reads(&reads, written, monotonic_clock()) {
+            Ok(Verdict::AskAgain) => sleep(RETRY_INTERVAL).await,
+            verdict => break verdict,
+        }
+    };
     // The credentials may not allow deletion.
     let _ = store.delete(vec![key]).await;
-    location::check_reads(&Vec::from_iter(reads.into_iter().flatten()))?;
-    *proved = readers;
-    Ok(())
+    verdict.map(drop)
 }
 
-pub(crate) struct ProbeReader(pub Arc<OnceLock<Arc<Reader>>>);
+pub(crate) struct ProbeReader(pub Arc<OnceLock<Arc<crate::reader::Reader>>>);
 
 impl PeerHandler for ProbeReader {
     type Request = ReadProbe;
@@ -75,7 +77,7 @@ impl PeerHandler for ProbeReader {
         node: Arc<Node>,
         request: ReadProbe,
     ) -> BoxFuture<'static, PeerResponse<Option<bool>>> {
-        let key = location::probe_key(&cluster_directory(&node.metadata()), NodeId(request.node));
+        let key = sharing::probe_key(&cluster_directory(&node.metadata()), NodeId(request.node));
         let reading = self.0.get().map(|reader| {
             let store = Arc::clone(&reader.store);
             reader.runtime.spawn(async move { store.get(&key).await })

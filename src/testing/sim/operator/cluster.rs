@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
-use super::procedures::{Defect, LINES, MachineId};
+use super::procedures::{Defect, LINES, Line, MachineId};
 use super::runs::Mutation;
+use super::store::{STORE, StoreClient};
 use crate::runner::{count, trace};
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::state_machine::Tick;
@@ -42,6 +43,9 @@ pub(super) struct Process {
     pub node: NodeId,
     pub defect: Option<Defect>,
     pub paused_at: Option<u64>,
+    /// Its options would delete the old records.
+    pub lacks_line: bool,
+    pub store: StoreClient,
     incarnation: Uuid,
     advertised: MachineId,
     config: BrokerConfig,
@@ -49,11 +53,14 @@ pub(super) struct Process {
     prober: Prober,
     doubted: BTreeSet<NodeId>,
     has_joined: bool,
+    /// The number of registrations and of partitions at the last publication.
+    published: Option<(u32, usize)>,
 }
 
 pub(super) struct Machine {
     pub disk: Disk,
     pub process: Option<Process>,
+    pub is_edited: bool,
 }
 
 pub(super) struct Cluster {
@@ -64,20 +71,25 @@ pub(super) struct Cluster {
     pub rejected: BTreeSet<MachineId>,
     /// The automatic moves to a broker with a wrong address or retention.
     pub misplaced: Vec<String>,
+    /// Whether the first records are so old that only `Line::new` keeps them.
+    pub has_old_records: bool,
+    /// The brokers that have uploaded to a wrong store, although another broker could have told.
+    pub misdirected: BTreeSet<NodeId>,
     /// The one of `LINES` that the nodes' files have.
     line: usize,
-    mutation: Mutation,
+    pub mutation: Mutation,
     /// The controller's peer connections.
     connected: BTreeMap<NodeId, (MachineId, Incumbent)>,
     fetched_at: BTreeMap<(PartitionId, NodeId), u64>,
     rebalancer: Rebalancer,
     config: BrokerConfig,
     processes: u128,
+    registrations: u32,
 }
 
-fn config_with(lines: &[(&str, &str)]) -> BrokerConfig {
+fn config_with(lines: &str) -> BrokerConfig {
     let mut config = BrokerConfig::default();
-    for (name, value) in lines {
+    for (name, value) in lines.split(' ').filter_map(|line| line.split_once('=')) {
         config.set_static(name, value, Origin::File).unwrap();
     }
     config
@@ -91,13 +103,16 @@ impl Cluster {
             now: 0,
             rejected: BTreeSet::new(),
             misplaced: Vec::new(),
+            has_old_records: true,
+            misdirected: BTreeSet::new(),
             line,
             mutation,
             connected: BTreeMap::new(),
             fetched_at: BTreeMap::new(),
             rebalancer: Rebalancer::default(),
-            config: config_with(&[("auto.rebalance.mode", "count")]),
+            config: config_with("auto.rebalance.mode=count"),
             processes: 0,
+            registrations: 0,
         }
     }
 
@@ -110,14 +125,19 @@ impl Cluster {
             Some(Defect::UnusedAddress) => (at, 99),
             _ => (at, at),
         };
-        let config = match defect == Some(Defect::MissingLine(self.line)) {
-            true => config_with(&[]),
-            false => config_with(&[LINES[self.line]]),
-        };
+        let lacks_line = !self.machine(at).is_edited
+            || [Defect::MissingLine(self.line), Defect::EdgeFile]
+                .map(Some)
+                .contains(&defect);
+        let Line { old, new } = LINES[self.line];
+        let config = config_with(&format!("{STORE} {}", if lacks_line { old } else { new }));
+        let store = StoreClient::new(defect != Some(Defect::UnmountedShare), self.now);
         self.machine(at).process = Some(Process {
             node: NodeId(node),
             defect,
             paused_at: None,
+            lacks_line,
+            store,
             incarnation,
             advertised,
             retention: RetentionOptions::of(&config, incarnation),
@@ -125,6 +145,7 @@ impl Cluster {
             prober: Prober::new(NodeId(node)),
             doubted: BTreeSet::new(),
             has_joined: false,
+            published: None,
         });
     }
 
@@ -142,7 +163,7 @@ impl Cluster {
         self.machines.get_mut(&at).unwrap()
     }
 
-    fn process(&mut self, at: MachineId) -> &mut Process {
+    pub fn process(&mut self, at: MachineId) -> &mut Process {
         self.machine(at).process.as_mut().unwrap()
     }
 
@@ -161,10 +182,12 @@ impl Cluster {
         advertised.is_some() && advertised == self.machine_of(node)
     }
 
-    /// Whether the broker's file has a wrong address, or would delete the old records.
+    /// Whether the broker's file has a wrong address or store, or would delete the old records.
     pub fn is_misconfigured(&self, node: NodeId) -> bool {
         self.running(node).is_some_and(|process| {
-            !self.is_reachable(node) || process.defect == Some(Defect::MissingLine(self.line))
+            !self.is_reachable(node)
+                || !process.store.is_mounted
+                || process.lacks_line && self.has_old_records
         })
     }
 
@@ -205,7 +228,11 @@ impl Cluster {
                     self.fence(node)
                 }
                 Some(_) => {}
-                None if is_connected => self.vet(at),
+                None if is_connected => {
+                    self.vet(at);
+                    self.report_store(at);
+                    self.upload(at);
+                }
                 None => self.connect(at),
             }
         }
@@ -250,10 +277,12 @@ impl Cluster {
     fn register(&mut self, at: MachineId) {
         let directory = DirectoryId(Uuid::from_u128(self.machine(at).disk.id));
         self.process(at).has_joined = true;
+        self.registrations += 1;
         let process = self.machines[&at].process.as_ref().unwrap();
         let mut command = RegisterBroker {
             incarnation: process.incarnation,
             directories: vec![directory],
+            observes: (process.defect == Some(Defect::EdgeFile)).then_some(true),
             ..registration(process.node.0, None)
         };
         command.endpoints[0].port = process.advertised as u16;
@@ -267,10 +296,20 @@ impl Cluster {
 
     /// Runs a broker's probes, and its hand-over.
     fn vet(&mut self, at: MachineId) {
-        let (image, now) = (self.image.clone(), Tick(self.now));
+        let (image, now, changes) = (self.image.clone(), Tick(self.now), self.registrations);
         let process = self.process(at);
         let (node, doubted) = (process.node, std::mem::take(&mut process.doubted));
-        for probe in process.prober.due(&image, &doubted, now) {
+        let probes = process.prober.due(&image, &doubted, now);
+        // The driver publishes at intervals. Only a change of the brokers can have an effect.
+        let state = (changes, image.partition_count());
+        let is_due = image.is_active(node) && process.published.replace(state) != Some(state);
+        let publication = is_due.then(|| process.retention.publish(&image, node));
+        if let Some(command) = publication.flatten()
+            && self.mutation != Mutation::TrustEveryBroker
+        {
+            self.submit(command);
+        }
+        for probe in probes {
             let error = ProbeError {
                 address: String::new(),
                 message: "connection refused".to_owned(),
@@ -299,7 +338,8 @@ impl Cluster {
                 config = config.with_node(&overrides);
             }
         }
-        config.log_cleanup_policy.delete && config.log_retention_ms != Some(-1)
+        config.log_cleanup_policy.delete
+            && (config.log_retention_ms != Some(-1) || config.log_retention_bytes != -1)
     }
 
     fn replicate(&mut self, partition: PartitionId) {
@@ -308,7 +348,8 @@ impl Cluster {
             return;
         };
         let has_old_records = |log: &Log| log.first().is_some_and(|first| *first < OLD_RECORDS);
-        if leader.defect.is_some()
+        if leader.lacks_line
+            && self.has_old_records
             && has_old_records(self.log(state.leader, partition))
             && self.deletes_old_records(state.leader)
         {

@@ -21,6 +21,8 @@ pub(super) enum Step {
     ElectPreferred,
     /// The operator abandons the procedure if this takes too long.
     AwaitInSync,
+    /// Replaces the file's `Line::old` with `Line::new`. In a procedure without this step, every file has the new one.
+    Edit(MachineId),
 }
 
 /// A mistake in how a node is started.
@@ -35,13 +37,34 @@ pub(super) enum Defect {
     /// The file lacks the line with this index.
     MissingLine(usize),
     MissingVolume,
+    /// The object store's URL is right, but leads to a directory that no other machine has.
+    UnmountedShare,
+    /// The file has `observer.topics`, and lacks the line.
+    EdgeFile,
 }
 
-/// The lines of every node's file, apart from its id and its address. The default of each deletes the old records.
-pub(super) const LINES: [(&str, &str); 2] = [
-    ("log.retention.ms", "-1"),
-    ("log.cleanup.policy", "compact"),
+/// The options in every node's file that keep the old records, and the earlier ones, which delete them.
+pub(super) struct Line {
+    pub old: &'static str,
+    pub new: &'static str,
+}
+
+/// The first `OMITTABLE` lines replace a default.
+pub(super) const LINES: [Line; 3] = [
+    Line {
+        old: "",
+        new: "log.retention.ms=-1",
+    },
+    Line {
+        old: "",
+        new: "log.cleanup.policy=compact",
+    },
+    Line {
+        old: "log.retention.ms=-1 log.retention.bytes=1000",
+        new: "log.retention.ms=-1 log.retention.bytes=-1",
+    },
 ];
+const OMITTABLE: usize = 2;
 
 impl Step {
     fn machine(&mut self) -> Option<&mut MachineId> {
@@ -49,6 +72,7 @@ impl Step {
             Self::Start(id, _)
             | Self::Stop(id)
             | Self::Pause(id)
+            | Self::Edit(id)
             | Self::ReplaceDisk(id)
             | Self::Drain(id)
             | Self::Unregister(id)
@@ -62,6 +86,7 @@ fn procedures() -> Vec<(&'static str, Vec<Step>)> {
     use Step::*;
     let start = |id| Start(id, None);
     let rolling = (1..=4).flat_map(|id| [Stop(id), start(id), AwaitInSync]);
+    let change = (1..=4).flat_map(|id| [Edit(id), Stop(id), start(id), AwaitInSync]);
     let full_stop = (1..=4).map(Stop).chain((1..=4).rev().map(start));
     vec![
         ("add a broker", vec![start(5)]),
@@ -80,6 +105,7 @@ fn procedures() -> Vec<(&'static str, Vec<Step>)> {
         ),
         ("rolling restart", rolling.chain([ElectPreferred]).collect()),
         ("full restart", full_stop.collect()),
+        ("raise the retention", change.collect()),
     ]
 }
 
@@ -89,6 +115,12 @@ pub(super) struct Attempt {
     pub name: String,
     pub steps: Vec<Step>,
     pub is_correct: bool,
+}
+
+impl Attempt {
+    pub fn changes_files(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step, Step::Edit(_)))
+    }
 }
 
 /// Every procedure without a slip, and with each single slip.
@@ -143,9 +175,14 @@ fn slips(steps: &[Step]) -> Vec<(String, usize, Vec<Step>)> {
         });
         // A clone is a new machine. On any other, it would also destroy that machine's disk, which is a second slip.
         let copies = copies.filter(|defect| id == 5 || !matches!(defect, Defect::CloneOf(_)));
-        let lines = (0..LINES.len()).map(Defect::MissingLine);
+        let lines = (0..OMITTABLE).map(Defect::MissingLine);
         let defects = copies.chain(lines);
-        for defect in defects.chain([Defect::UnusedAddress, Defect::MissingVolume]) {
+        for defect in defects.chain([
+            Defect::UnusedAddress,
+            Defect::MissingVolume,
+            Defect::UnmountedShare,
+            Defect::EdgeFile,
+        ]) {
             let start = Step::Start(id, Some(defect));
             slips.push((format!("has {defect:?}"), 1, vec![start]));
             if let Defect::CloneOf(original) = defect {

@@ -6,7 +6,7 @@ use super::procedures::{Attempt, attempts};
 use super::world::World;
 use crate::runner::{Check, Simulation, check_script, soak_and_replay};
 
-/// The faults of release 0.5.
+/// Faults that dohle has had.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Mutation {
     #[default]
@@ -18,6 +18,10 @@ pub(super) enum Mutation {
     /// A suspect broker that has to lead applies its own retention.
     ApplyOwnRetention,
     KeepLeadingWhenUnreachable,
+    /// A probe of the object store passes if no other broker responds.
+    UploadWithoutResponse,
+    /// A broker reports no failure of its object store.
+    TrustEveryStore,
 }
 
 static ATTEMPTS: LazyLock<Vec<Attempt>> = LazyLock::new(attempts);
@@ -40,6 +44,7 @@ fn no_slip_loses_a_record_or_goes_unnamed() {
         "suspect brokers",
         "raised retentions",
         "hand-overs",
+        "refused uploads",
         "filled brokers",
     ] {
         assert!(counts.get(name) > 0, "{name}");
@@ -47,7 +52,7 @@ fn no_slip_loses_a_record_or_goes_unnamed() {
 }
 
 #[test]
-fn the_faults_of_release_0_5_are_found() {
+fn earlier_faults_are_found() {
     use Mutation::*;
     for (mutation, attempt, expected) in [
         (
@@ -74,6 +79,21 @@ fn the_faults_of_release_0_5_are_found() {
             ApplyOwnRetention,
             "rolling restart: Start(1, None) has MissingLine(0)",
             "lost records",
+        ),
+        (
+            ApplyOwnRetention,
+            "raise the retention: Stop(4) is skipped",
+            "lost records",
+        ),
+        (
+            TrustEveryStore,
+            "add a broker: Start(5, None) has UnmountedShare",
+            "moved to the misconfigured",
+        ),
+        (
+            UploadWithoutResponse,
+            "full restart: Start(4, None) has UnmountedShare",
+            "wrong store",
         ),
         (
             KeepLeadingWhenUnreachable,

@@ -36,6 +36,12 @@ impl World {
             _ => None,
         });
         let line = missing.unwrap_or(chance.below(LINES.len() as u64) as usize);
+        // A new cleanup policy removes other records, and so raises nothing.
+        let line = if attempt.changes_files() && line == 1 {
+            2
+        } else {
+            line
+        };
         let mut world = Self {
             cluster: Cluster::new(line, mutation),
             chance,
@@ -46,9 +52,14 @@ impl World {
             disks: 1_000,
         };
         for at in MACHINES {
-            let (disk, process) = (world.new_disk(), None);
-            world.cluster.machines.insert(at, Machine { disk, process });
+            let machine = Machine {
+                disk: world.new_disk(),
+                process: None,
+                is_edited: !attempt.changes_files() || at == 5,
+            };
+            world.cluster.machines.insert(at, machine);
         }
+        world.cluster.has_old_records = !attempt.changes_files();
         (1..=4).for_each(|at| world.cluster.start(at, None));
         world.run_for(STEP_MS);
         let (partitions, image) = (world.chance.between(5, 8), &mut world.cluster.image);
@@ -97,15 +108,16 @@ impl World {
 
     pub fn run(mut self, attempt: &Attempt) -> Check {
         trace(0, || attempt.name.clone());
-        for step in &attempt.steps {
+        let is_finished = attempt.steps.iter().all(|step| {
             let pause = self.chance.between(1, 8) * STEP_MS;
             self.run_for(pause);
             trace(self.cluster.now, || format!("{step:?}"));
-            if !self.carry_out(*step) {
-                count("abandoned procedures", 1);
-                break;
-            }
-        }
+            self.carry_out(*step)
+        });
+        count("abandoned procedures", (!is_finished).into());
+        self.run_for(STEP_MS);
+        // The operator relies on a raised retention only after the last step.
+        self.cluster.has_old_records |= is_finished;
         self.run_for(PATIENCE_MS);
         self.check(attempt)
             .map_err(|error| format!("{}: {error}", attempt.name))
@@ -134,6 +146,7 @@ impl World {
                 self.cluster.start(at, defect);
             }
             Step::Stop(at) => cluster.stop(at),
+            Step::Edit(at) => cluster.machine(at).is_edited = true,
             Step::Pause(at) => {
                 let now = cluster.now;
                 if let Some(process) = &mut cluster.machine(at).process {
@@ -210,23 +223,31 @@ impl World {
         if let Some(broker) = self.cluster.misplaced.first() {
             return Err(format!("replicas were moved to the misconfigured {broker}"));
         }
+        if let Some(broker) = self.cluster.misdirected.first() {
+            return Err(format!("broker {broker} has uploaded to a wrong store"));
+        }
         self.check_names(attempt)
     }
 
     fn check_names(&self, attempt: &Attempt) -> Check {
         let (cluster, image) = (&self.cluster, &self.cluster.image);
-        for broker in image.brokers().filter(|broker| broker.is_active()) {
+        // A notice names an edge broker that has replicas.
+        for broker in image
+            .brokers()
+            .filter(|broker| broker.is_active() && !broker.observes)
+        {
             let (id, objection) = (broker.id, image.objection(broker.id));
             let was_removed = self
                 .removed
                 .contains(&(id, broker.directories[0].0.as_u128()));
             let is_at_fault = cluster.is_misconfigured(id) || was_removed;
+            let is_outdated = cluster.running(id).is_some_and(|own| own.lacks_line);
             count("suspect brokers", objection.is_some().into());
             match objection {
                 None | Some(Objection::Unproved) if is_at_fault => {
                     return Err(format!("the slip on broker {id} is not named"));
                 }
-                Some(objection) if !is_at_fault => {
+                Some(objection) if !is_at_fault && !is_outdated => {
                     return Err(format!("an innocent is blamed: {}", objection.cause(id)));
                 }
                 None if attempt.is_correct && image.load(id).replicas == 0 => {

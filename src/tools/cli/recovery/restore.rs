@@ -163,10 +163,9 @@ pub(crate) fn run(config: &BrokerConfig, args: &RestoreArgs) -> Result<(), Strin
     };
     let planned = || run_on(&runtime, Restore::plan(config, &archive, request));
     let mut restore = showing(&archive.status, planned)?;
-    // Single topics are restored on a temporary node, beside the running cluster.
-    if !args.dry_run && !args.force && args.topic.is_empty() {
+    if !args.dry_run && !args.force {
         let lost = dohle_broker::check_cluster_is_lost(config, &restore.plan.cluster);
-        run_on(&runtime, lost).map_err(|error| format!("{error}\nA restore creates a second cluster. To rehearse one, add --set ensemble.voters="))?;
+        run_on(&runtime, lost).map_err(|error| format!("{error}\nA restore creates a second cluster. For a rehearsal or a temporary node, add --set ensemble.voters="))?;
     }
     print_plan(&restore.plan, args.output);
     print_notes(

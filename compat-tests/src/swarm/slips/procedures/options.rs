@@ -2,7 +2,14 @@
 
 use super::Act::*;
 use super::recovery::TIERED;
-use super::{Procedure, THREE_NODES, on};
+use super::{Act, Condition, FOUR_NODES, Procedure, THREE_NODES, on};
+
+/// All nodes have the same URL, but `share` is a link in each node's working directory, like a mount point.
+pub const TIERED_ON_SHARE: &str = "remote.log.storage.system.enable=true remote.log.storage.url=file:///proc/self/cwd/share
+    remote.log.manager.task.interval.ms=500 remote.log.manager.task.retry.backoff.max.ms=1000 remote.log.backup.interval.ms=1500";
+const TIER_PLAIN: Act = Run(
+    "dohle topics alter plain --config remote.storage.enable=true --config local.retention.ms=1000",
+);
 
 pub const PROCEDURES: &[Procedure] = &[
     Procedure {
@@ -52,15 +59,29 @@ pub const PROCEDURES: &[Procedure] = &[
     Procedure {
         name: "enable-tiered-storage",
         manual: ("tiered-storage.md", &["First use"]),
-        steps: &[
-            on(1, Roll(TIERED)),
-            on(
-                1,
-                Run(
-                    "dohle topics alter plain --config remote.storage.enable=true --config local.retention.ms=1000",
-                ),
-            ),
+        steps: &[on(1, Roll(TIERED)), on(1, TIER_PLAIN)],
+        ..THREE_NODES
+    },
+    Procedure {
+        name: "restart-with-tiered-storage",
+        manual: ("tiered-storage.md", &["Stores"]),
+        options: TIERED_ON_SHARE,
+        setup: &[
+            on(1, TIER_PLAIN),
+            on(1, Await(Condition::Tiered)),
+            on(2, Kill),
         ],
+        steps: &[on(2, Start)],
+        has_start_slips: true,
+        ..FOUR_NODES
+    },
+    Procedure {
+        name: "add-broker-with-tiered-storage",
+        manual: ("replicas.md", &["Add a node"]),
+        options: TIERED_ON_SHARE,
+        setup: &[on(1, TIER_PLAIN), on(1, Await(Condition::Tiered))],
+        steps: &[on(4, Start)],
+        has_start_slips: true,
         ..THREE_NODES
     },
     Procedure {

@@ -16,9 +16,11 @@ const PUBLISHED: [&str; 3] = [RETENTION_MS, RETENTION_BYTES, AUTHORIZER];
 /// The entry in `node.options` that only later releases have. It is not an option.
 pub const RELEASE: &str = "release";
 
-/// The part of `node.options` that has the values.
+/// The part of `node.options` that has the role and the values.
 #[derive(Encode, Decode)]
 pub(super) struct PublishedOptions {
+    #[n(1)]
+    is_broker: bool,
     #[n(7)]
     values: Values,
 }
@@ -67,6 +69,12 @@ pub(super) fn runs(image: &MetadataImage, id: NodeId) -> bool {
     let registered = image.broker(id);
     published.is_some_and(|own| !own.values.contains_key(RELEASE))
         && registered.is_some_and(|own| RetentionOptions::of_process(image, own).is_none())
+}
+
+/// Whether the node's last process that has published anything had no broker role.
+pub(super) fn was_dedicated_controller(image: &MetadataImage, id: NodeId) -> bool {
+    let published = image.service_record::<PublishedOptions>(&id).ok().flatten();
+    published.is_some_and(|own| !own.is_broker)
 }
 
 fn is_described(image: &MetadataImage, id: NodeId) -> bool {

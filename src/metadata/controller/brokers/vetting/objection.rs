@@ -32,6 +32,10 @@ pub enum Objection {
     },
     /// The broker is new, and would admit or deny other clients than most established brokers.
     Access(Vec<Mismatch>),
+    /// With this error, the broker fails to find the tiered segments that the others find.
+    Store(String),
+    /// The broker is new, because a dedicated controller has started without `process.roles`.
+    FormerController,
     /// The broker was unregistered, and has returned with one of its old log directories.
     Removed,
     /// The broker has registered without replicas, and no witness has connected to it yet.
@@ -63,7 +67,11 @@ impl Objection {
             Self::Unreachable { .. } => "unreachable",
             Self::SharedAddress { .. } => "shared address",
             Self::Deletes(_) => "retention",
-            Self::Rejects(_) | Self::LacksListener { .. } | Self::Access(_) => "options",
+            Self::Rejects(_)
+            | Self::LacksListener { .. }
+            | Self::Access(_)
+            | Self::Store(_)
+            | Self::FormerController => "options",
             Self::Removed => "removed",
             Self::Unproved => "unproved",
         }
@@ -101,6 +109,12 @@ impl Objection {
                 "broker {broker} has options with which it would admit or deny other clients than most other brokers: {}",
                 access_settings(mismatches, |mismatch| &mismatch.own)
             ),
+            Self::Store(_) => format!(
+                "broker {broker} cannot read the tiered segments that the other brokers read"
+            ),
+            Self::FormerController => format!(
+                "broker {broker} was a dedicated controller, but has started without process.roles"
+            ),
             Self::Removed => format!(
                 "broker {broker} was removed from the cluster, but has started again with its old log directory"
             ),
@@ -117,6 +131,7 @@ impl Objection {
                 "the broker applies {} instead",
                 settings(shortfalls, |shortfall| &shortfall.applied)
             )),
+            Self::Store(error) => Some(error.clone()),
             _ => None,
         };
         let effect = "the cluster moves no replicas or leaderships to this broker".to_owned();
@@ -153,6 +168,12 @@ impl Objection {
                 "set {} on broker {broker}, and restart it. If the change is intended, {}make it on half of the other brokers that have replicas",
                 settings(shortfalls, |shortfall| &shortfall.usual),
                 if shortfalls.iter().all(is_dynamic) { "set it as a dynamic config, or " } else { "" }
+            ),
+            Self::Store(_) => format!(
+                "check that broker {broker} has the others' remote.log.storage.url, endpoint and credentials, that it can reach the store, and that a shared directory is mounted"
+            ),
+            Self::FormerController => format!(
+                "set process.roles=controller on node {broker}, restart it, and run `kafka-cluster.sh unregister --id {broker}`. If it is meant to have replicas, set process.roles=broker,controller instead, and restart it"
             ),
             Self::Removed => format!(
                 "stop broker {broker} and unregister it again, or run `dohle drain {broker} --cancel` to return it to service"

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use crate::image::MetadataImage;
 use crate::records::ConfigResourceType;
-use dohle_base::config::{BrokerConfig, ConfigOverrides, topic};
+use dohle_base::config::{BrokerConfig, ConfigOverrides, TOPIC_OPTIONS, topic};
 use dohle_base::types::NodeId;
 
 pub const AUDIT_RETENTION: &str = "audit.log.topic.retention.ms";
@@ -90,6 +90,17 @@ pub fn deletes(option: &str) -> bool {
     rule(option).is_some_and(|rule| rule.1 == Harm::Deletes)
 }
 
+/// Like `deletes`, for a topic config or a dynamic broker config.
+pub fn config_deletes(name: &str) -> bool {
+    let mut options = TOPIC_OPTIONS.iter();
+    let default = options.find(|option| option.name == name);
+    deletes(
+        default
+            .and_then(|option| option.synonyms.first())
+            .unwrap_or(&name),
+    )
+}
+
 pub(super) fn items(list: &str, separator: char) -> BTreeSet<&str> {
     let all = list.split(separator).map(str::trim);
     all.filter(|item| !item.is_empty()).collect()
@@ -165,7 +176,6 @@ pub(super) fn majority(mut values: Vec<&str>) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dohle_base::config::TOPIC_OPTIONS;
     use dohle_base::config::broker::spec;
 
     /// The broker defaults of topic configs that make no broker suspect, by reason.

@@ -8,6 +8,7 @@ use minicbor::{Decode, Encode};
 use super::earlier_releases::DescribedOptions;
 use super::reachability::Reachability;
 use super::retention::RetentionOptions;
+use super::store::StoreReport;
 use crate::command::{Command, RegisterBroker};
 use crate::image::MetadataImage;
 use crate::records::services::{OpaqueRecord, ServiceRecord};
@@ -106,6 +107,7 @@ fn on_removal(image: &MetadataImage, id: NodeId) -> Vec<Record> {
         removal::<Reachability>(image, id),
         removal::<RetentionOptions>(image, id),
         removal::<DescribedOptions>(image, id),
+        removal::<StoreReport>(image, id),
     ];
     records.into_iter().flatten().collect()
 }

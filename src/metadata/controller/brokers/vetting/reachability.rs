@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use minicbor::{Decode, Encode};
 
 use super::probation::Probation;
-use super::{Objection, vetted};
+use super::{Objection, store, vetted};
 use crate::command::Command;
 use crate::image::MetadataImage;
 use crate::records::BrokerEndpoint;
@@ -20,7 +20,9 @@ use dohle_base::types::{NodeId, Zxid};
 pub const REPORT_AFTER_MS: i64 = 1_000;
 /// The interval between the probes of a broker that is reported.
 const RECHECK_MS: i64 = 1_000;
-const MAX_ERROR_CHARS: usize = 200;
+/// How long a reachable broker stays on probation without a report on its object store. Earlier builds send none.
+const STORE_REPORT_MS: i64 = 30_000;
+pub(super) const MAX_ERROR_CHARS: usize = 200;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Failure {
@@ -116,12 +118,13 @@ struct Target {
 pub struct Prober {
     me: NodeId,
     targets: BTreeMap<NodeId, Target>,
+    now: Tick,
 }
 
 impl Prober {
     pub fn new(me: NodeId) -> Self {
-        let targets = BTreeMap::new();
-        Self { me, targets }
+        let (targets, now) = Default::default();
+        Self { me, targets, now }
     }
 
     /// The probes to start now, at most one per broker at a time. `doubted` has the brokers to which a connection has failed since the last call.
@@ -131,6 +134,7 @@ impl Prober {
         doubted: &BTreeSet<NodeId>,
         now: Tick,
     ) -> Vec<Probe> {
+        self.now = now;
         let mut before = std::mem::take(&mut self.targets);
         let mut probes = Vec::new();
         let is_witness = image.is_witness(self.me);
@@ -217,7 +221,9 @@ impl Prober {
         }
         let is_proved = |id: &NodeId| match self.targets.get(id) {
             Some(target) => {
+                let is_overdue = self.now >= target.probed_at.plus_ms(STORE_REPORT_MS);
                 matches!(target.contact, Contact::Reached)
+                    && (is_overdue || !store::is_awaited(image, *id))
                     && image.objection(*id) == Some(&Objection::Unproved)
             }
             // There is no witness to wait for.

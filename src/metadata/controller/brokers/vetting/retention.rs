@@ -87,6 +87,9 @@ pub struct RetentionOptions {
     /// For the store, and each deleting option, that a restart has changed, the value before the last change.
     #[n(3)]
     former: Option<Values>,
+    /// `process.roles` is unset. It is stored only for a node that was a dedicated controller when it last had that option.
+    #[n(4)]
+    lacks_roles: Option<bool>,
 }
 
 impl ServiceRecord for RetentionOptions {
@@ -103,7 +106,16 @@ impl RetentionOptions {
             values: options::values(config),
             ceilings: Values::new(),
             former: None,
+            lacks_roles: config.process_roles.is_empty().then_some(true),
         }
+    }
+
+    pub(super) fn has_store(&self) -> bool {
+        self.values.get(STORE).is_some_and(|url| !url.is_empty())
+    }
+
+    pub(super) fn is_former_controller(&self) -> bool {
+        self.lacks_roles.is_some()
     }
 
     /// `None` if the record is stored already.
@@ -118,6 +130,9 @@ impl RetentionOptions {
         let is_current = |stored: &Self| stored.process == self.process;
         let stored = stored.filter(|own| is_current(own) || !earlier_releases::runs(image, id));
         record.former = stored.as_ref().and_then(|stored| self.former_after(stored));
+        let was_controller = earlier_releases::was_dedicated_controller(image, id)
+            || stored.as_ref().is_some_and(Self::is_former_controller);
+        record.lacks_roles.take_if(|_| !was_controller);
         if image.partition_count() == 0 {
             return stored.filter(is_current).unwrap_or(record);
         }
@@ -361,8 +376,7 @@ impl Electorate {
         let changed = others
             .filter(|voter| voter.former.iter().any(is_own))
             .count();
-        // A limit in bytes may differ on purpose, because it protects a smaller disk.
-        option != RETENTION_BYTES && changed > 1 && changed * 2 > self.votes(option, id).len()
+        changed > 1 && changed * 2 > self.votes(option, id).len()
     }
 
     fn shortfall(

@@ -14,6 +14,7 @@ use dohle_base::state_machine::Tick;
 use dohle_base::types::PartitionId;
 
 mod history;
+mod stores;
 
 type Options<'a> = &'a [(&'a str, &'a str)];
 
@@ -368,6 +369,9 @@ fn a_broker_that_would_reject_what_the_others_serve_is_suspect() {
     for (usual, own, expected) in table {
         let mut image = settled(3, usual);
         start(&mut image, 4, own);
+        if let Some(command) = store::report(&image, NodeId(4), store::StoreCheck::Passed) {
+            run(&mut image, command);
+        }
         probe(&mut image, &[1], &[]);
         assert_eq!(label(&image, 4), expected, "{own:?}");
         // A rolling restart with the new options ends without an objection.

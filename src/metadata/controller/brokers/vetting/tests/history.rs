@@ -61,18 +61,61 @@ fn a_former_edge_broker_is_judged_like_a_new_one() {
     }
 }
 
-/// Starts a broker of release 0.5, with `log.retention.ms=-1`.
-fn start_earlier(image: &mut MetadataImage, id: i32) {
-    let mut command = broker_at(id, 9000 + id as u16);
-    command.incarnation = Uuid::from_u128(9000 + u128::from(image.applied().0));
-    run(image, Command::RegisterBroker(command));
-    // The CBOR of `node.options`.
-    let value = "iQH19PSg9GChcGxvZy5yZXRlbnRpb24ubXNiLTGA";
+#[test]
+fn a_broker_that_a_raised_size_limit_omits_applies_that_limit() {
+    let limit = |bytes| [("log.retention.bytes", bytes)];
+    let mut image = cluster(&limit("1000"));
+    for (id, bytes) in [
+        (1, "1000"),
+        (2, "1000"),
+        (3, "1000"),
+        (1, "5000"),
+        (2, "5000"),
+    ] {
+        start(&mut image, id, &limit(bytes));
+        republish(&mut image);
+    }
+    assert_eq!(applied(&image, 3), ["log.retention.bytes=5000"]);
+}
+
+/// Stores the `node.options` of a node with `log.retention.ms=-1`, as release 0.5 encodes them.
+fn publish_role(image: &mut MetadataImage, id: i32, is_broker: bool) {
+    let value = match is_broker {
+        true => "iQH19PSg9GChcGxvZy5yZXRlbnRpb24ubXNiLTGA",
+        false => "iQH09PSg9GChcGxvZy5yZXRlbnRpb24ubXNiLTGA",
+    };
     let (kind, name) = (
         ConfigResourceType::Broker,
         format!("service/node.options/{id}"),
     );
     commit(image, &[Record::config(kind, &name, "node.options", value)]);
+}
+
+#[test]
+fn a_dedicated_controller_gets_replicas_only_with_an_explicit_broker_role() {
+    let mut image = cluster(KEEP);
+    publish_role(&mut image, 4, false);
+    for _ in 0..2 {
+        start(&mut image, 4, KEEP);
+        republish(&mut image);
+        probe(&mut image, &[1], &[]);
+        let objection = image.objection(NodeId(4));
+        assert_eq!(objection, Some(&Objection::FormerController));
+        assert!(!is_rebalance_due(&image));
+        publish_role(&mut image, 4, true);
+    }
+    let roles = [("process.roles", "broker,controller")];
+    start(&mut image, 4, &[KEEP, &roles].concat());
+    probe(&mut image, &[1], &[]);
+    assert!(is_rebalance_due(&image));
+}
+
+/// Starts a broker of release 0.5, with `log.retention.ms=-1`.
+fn start_earlier(image: &mut MetadataImage, id: i32) {
+    let mut command = broker_at(id, 9000 + id as u16);
+    command.incarnation = Uuid::from_u128(9000 + u128::from(image.applied().0));
+    run(image, Command::RegisterBroker(command));
+    publish_role(image, id, true);
 }
 
 fn earlier_cluster() -> MetadataImage {

@@ -1,0 +1,107 @@
+//! Checks a broker's object store before the broker leads a tiered partition, and reports the result to `dohle_controller::vetting::store`.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::location;
+use crate::reader::Reader;
+use crate::store::Store;
+use dohle_base::cold::join_all;
+use dohle_controller::vetting::store::{self, StoreCheck};
+use dohle_node::Node;
+use dohle_node::peer_requests::{self, PeerHandler, PeerRequest, PeerResponse};
+use dohle_tiered_logic::sharing;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// A client with a wrong endpoint retries for much longer.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Asks whether a broker finds the published segment lists now.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FindLists;
+
+impl PeerRequest for FindLists {
+    const NAME: &'static str = "tiered.lists";
+    type Response = bool;
+}
+
+/// Runs until the store is confirmed, and that result is stored.
+pub(crate) async fn run(node: Arc<Node>, store: Arc<Store>) {
+    let mut warned_at: Option<Instant> = None;
+    loop {
+        let error = match timeout(CHECK_TIMEOUT, location::check(&node, &store)).await {
+            Ok(result) => result.err().map(|error| error.to_string()),
+            Err(_) => Some(format!(
+                "the object store has not responded within {CHECK_TIMEOUT:?}"
+            )),
+        };
+        let is_confirmed = error.is_none() && store.is_confirmed.load(Relaxed);
+        let others = match &error {
+            Some(_) if store::failure(&node.metadata(), node.id).is_none() => {
+                ask_others(&node).await
+            }
+            _ => Vec::new(),
+        };
+        let others = &others;
+        let check = error
+            .as_deref()
+            .map_or(StoreCheck::Passed, |error| StoreCheck::Failed {
+                error,
+                others,
+            });
+        let command = store::report(&node.metadata(), node.id, check);
+        match command {
+            Some(command) => drop(node.metadata.submit(command).await),
+            None if is_confirmed => return,
+            None => {}
+        }
+        if let Some(error) = error
+            && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
+        {
+            dohle_base::warn!(url = store.bucket.url(), %error, "object store check failed; this broker uploads no segments until it passes");
+            warned_at = Some(Instant::now());
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+async fn ask_others(node: &Node) -> Vec<bool> {
+    let ask = |(id, _)| async move {
+        let response = timeout(CHECK_TIMEOUT, peer_requests::send(node, id, &FindLists)).await;
+        matches!(response, Ok(Ok(response)) if response.value)
+    };
+    let readers = sharing::readers(&node.metadata(), node.id);
+    join_all(readers.into_iter().map(ask)).await
+}
+
+pub(crate) struct ListFinder(pub Arc<OnceLock<Arc<Reader>>>);
+
+impl PeerHandler for ListFinder {
+    type Request = FindLists;
+
+    fn handle(
+        self: Arc<Self>,
+        node: Arc<Node>,
+        _: FindLists,
+    ) -> BoxFuture<'static, PeerResponse<bool>> {
+        let finding = self.0.get().map(|reader| {
+            let (store, image) = (Arc::clone(&reader.store), node.metadata());
+            let find =
+                async move { timeout(CHECK_TIMEOUT, location::confirm(&image, &store)).await };
+            reader.runtime.spawn(find)
+        });
+        Box::pin(async move {
+            match finding {
+                Some(finding) => matches!(finding.await, Ok(Ok(Ok(true)))),
+                None => false,
+            }
+            .into()
+        })
+    }
+}
