@@ -9,8 +9,28 @@ use crate::partition::outage_evidence;
 
 /// The tagged field: empty in a request, a list of `RunningNode` in the response.
 pub const TAG: i32 = 9571;
-/// The tagged field that has the cluster mark in a response. It distinguishes two clusters with the same `cluster.id`.
-pub const MARK_TAG: i32 = 9584;
+/// The tagged field: empty in a request, a `Membership` in the response.
+pub const MEMBERSHIP_TAG: i32 = 9584;
+
+/// Distinguishes two clusters with the same `cluster.id`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Membership {
+    /// The cluster mark. A copy of a cluster has the same one.
+    pub mark: Option<u64>,
+    pub has_quorum: bool,
+}
+
+/// Whether a broker with this cluster's id belongs to another cluster. `theirs` is `None` if it is not dohle 0.6. A broker that is only cut off may
+/// also list none of this cluster's running brokers, but has no quorum.
+pub fn is_other_cluster(
+    own_mark: Option<u64>,
+    theirs: Option<Membership>,
+    lists_none: bool,
+) -> bool {
+    let marks = own_mark.zip(theirs.and_then(|theirs| theirs.mark));
+    marks.is_some_and(|(own, theirs)| own != theirs)
+        || lists_none && theirs.is_none_or(|theirs| theirs.has_quorum)
+}
 
 /// A node that is running, but does not serve the client that asks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -222,5 +242,28 @@ mod tests {
         add_connection_error(1, "no such host", &mut findings);
         let has_error = |at: usize| findings[at].to_string().contains("no such host");
         assert!(has_error(0) && !has_error(1));
+    }
+
+    #[test]
+    fn a_broker_that_is_cut_off_is_not_taken_for_another_cluster() {
+        let of = |mark, has_quorum| {
+            Some(Membership {
+                mark: Some(mark),
+                has_quorum,
+            })
+        };
+        for (case, theirs, lists_none, expected) in [
+            ("cut off", of(1, false), true, false),
+            ("member", of(1, true), false, false),
+            ("copy", of(1, true), true, true),
+            ("bootstrapped anew", of(2, false), false, true),
+            ("Kafka", None, true, true),
+        ] {
+            assert_eq!(
+                is_other_cluster(Some(1), theirs, lists_none),
+                expected,
+                "{case}"
+            );
+        }
     }
 }

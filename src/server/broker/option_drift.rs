@@ -72,7 +72,7 @@ impl Service for OptionDrift {
     fn hooks(&self, _config: &BrokerConfig, hooks: &mut Hooks) {
         hooks.on_query(self.clone());
         hooks.on_query(crate::running_nodes::RunningNodes);
-        hooks.on_query(crate::running_nodes::ClusterMark);
+        hooks.on_query(crate::running_nodes::MembershipQuery);
         hooks.on_query(crate::user_access::UserAccess);
     }
 

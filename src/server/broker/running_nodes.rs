@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::option_drift::NodeOptions;
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
-use dohle_explain::running::{MARK_TAG, Obstacle, RunningNode, TAG};
+use dohle_explain::running::{MEMBERSHIP_TAG, Membership, Obstacle, RunningNode, TAG};
 use dohle_node::Node;
 use dohle_node::peer_requests::{PeerRequest, QueryHandler, Sender};
 use dohle_security::authorizer::CLUSTER;
@@ -46,23 +46,26 @@ impl QueryHandler for RunningNodes {
 
 /// Needs no permission, like the cluster id.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct ClusterMark;
+pub(crate) struct MembershipQuery;
 
-impl PeerRequest for ClusterMark {
-    const NAME: &'static str = "diagnostics.mark";
-    const TAG: i32 = MARK_TAG;
-    type Response = u64;
+impl PeerRequest for MembershipQuery {
+    const NAME: &'static str = "diagnostics.membership";
+    const TAG: i32 = MEMBERSHIP_TAG;
+    type Response = Membership;
 
     fn decode(_: &[u8]) -> Option<Self> {
         Some(Self)
     }
 }
 
-impl QueryHandler for ClusterMark {
+impl QueryHandler for MembershipQuery {
     type Request = Self;
 
-    async fn respond(&self, node: &Node, _: &dyn Sender, _: Self) -> Option<u64> {
-        node.metadata().founding()
+    async fn respond(&self, node: &Node, _: &dyn Sender, _: Self) -> Option<Membership> {
+        Some(Membership {
+            mark: node.metadata().founding(),
+            has_quorum: node.metadata.leader().is_some(),
+        })
     }
 }
 

@@ -136,7 +136,7 @@ impl WrongStart {
         match self {
             Self::MissingLine("process.roles") => true,
             Self::MissingLine(name) => is_new && RETENTION_LINES.contains(&name),
-            Self::MissingShare | Self::ClosedAddress => is_new,
+            Self::MissingShare | Self::OldShare | Self::ClosedAddress => is_new,
             _ => false,
         }
     }

@@ -211,6 +211,8 @@ impl<'a> Trial<'a> {
         self.check_writes().context("before the slip")?;
         let first_node = procedure.steps[0].machine;
         if let Slip::Start(start) = slip {
+            // A node can miss only what it has published, which it does once per second.
+            std::thread::sleep(Duration::from_secs(2));
             self.prepare_start(first_node, start)?;
         }
         procedure

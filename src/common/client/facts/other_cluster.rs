@@ -2,7 +2,7 @@
 
 use super::{gaps, soon};
 use crate::{Address, Client, ClientError, Link, shown};
-use dohle_explain::running::MARK_TAG;
+use dohle_explain::running::{MEMBERSHIP_TAG, Membership, is_other_cluster};
 use dohle_protocol::messages::{DescribeClusterRequest, MetadataRequest};
 
 /// Connects to a broker. During a diagnosis, fails if another cluster responds, so that no probe uses the connection.
@@ -19,12 +19,17 @@ pub(crate) async fn connect(client: &Client, address: &Address) -> Result<Link, 
     Ok(link)
 }
 
-/// The cluster id at the other end of `link`, if that is known to be another cluster. Two clusters can have the same `cluster.id`, but not the same
-/// cluster mark.
+/// This cluster's running brokers, of which there is at least one, and its cluster mark.
+pub(super) struct Running {
+    pub ids: Vec<i32>,
+    pub mark: Option<u64>,
+}
+
+/// The cluster id at the other end of `link`, if that is known to be another cluster. Without `running`, only the ids are compared.
 pub(super) async fn other_cluster_id(
     client: &Client,
     link: &mut Link,
-    own_mark: Option<u64>,
+    running: Option<&Running>,
 ) -> Result<Option<String>, ClientError> {
     let own = client.brokers.lock().cluster_id.clone();
     let own = own.filter(|id| !id.is_empty());
@@ -36,18 +41,23 @@ pub(super) async fn other_cluster_id(
         let response = link.connection.call(&request, version).await;
         response.map_err(|error| link.failed(error))
     });
-    let theirs = response.await?.cluster_id.as_deref().map(str::to_owned);
-    let has_other_mark = match own_mark.filter(|_| theirs.as_ref() == Some(&own)) {
-        Some(own) => mark(link).await.is_some_and(|theirs| theirs != own),
+    let response = response.await?;
+    let theirs = response.cluster_id.as_deref().map(str::to_owned);
+    let is_separate = match running.filter(|_| theirs.as_ref() == Some(&own)) {
+        Some(Running { ids, mark }) => {
+            let mut listed = response.brokers.iter().map(|broker| broker.node_id.0);
+            let lists_none = !response.brokers.is_empty() && !listed.any(|id| ids.contains(&id));
+            is_other_cluster(*mark, membership(link).await, lists_none)
+        }
         None => false,
     };
-    Ok(theirs.filter(|id| !id.is_empty() && (*id != own || has_other_mark)))
+    Ok(theirs.filter(|id| !id.is_empty() && (*id != own || is_separate)))
 }
 
-async fn mark(link: &mut Link) -> Option<u64> {
+async fn membership(link: &mut Link) -> Option<Membership> {
     let version = link.version::<DescribeClusterRequest>().ok()?;
-    let request =
-        DescribeClusterRequest::default().with_unknown_tagged_field(MARK_TAG, Vec::new().into());
+    let request = DescribeClusterRequest::default()
+        .with_unknown_tagged_field(MEMBERSHIP_TAG, Vec::new().into());
     let response = link.connection.call(&request, version).await.ok()?;
-    serde_json::from_slice(response.unknown_tagged_fields.get(&MARK_TAG)?).ok()
+    serde_json::from_slice(response.unknown_tagged_fields.get(&MEMBERSHIP_TAG)?).ok()
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
-use super::other_cluster::other_cluster_id;
+use super::other_cluster::{Running, other_cluster_id};
 use super::{failed_probe, send_query};
 use crate::connection::ConnectionError;
 use crate::{Address, Client, ClientError, To, shown};
 use dohle_base::cold::join_all;
 use dohle_explain::Finding;
 use dohle_explain::broker::{BrokerFacts, State};
-use dohle_explain::running::{self, MARK_TAG, Obstacle, RunningNode, TAG};
+use dohle_explain::running::{self, MEMBERSHIP_TAG, Membership, Obstacle, RunningNode, TAG};
 use dohle_protocol::messages::DescribeClusterRequest;
 
 /// Short, because a hanging broker has already delayed the report, and a timeout adds no information.
@@ -45,15 +45,16 @@ pub fn with_running_nodes<'a>(
             Vec::new()
         });
         let absent = addresses_of_absent(client, brokers).await;
-        let mark = match absent {
-            Some(_) => own_mark(client, brokers).await,
+        let alive = match absent {
+            Some(_) => running_brokers(client, brokers).await,
             None => None,
         };
+        let alive = alive.as_ref();
         let probes = absent
             .unwrap_or_default()
             .into_iter()
             .map(|(id, address)| async move {
-                (id, shown(&address), occupant(client, &address, mark).await)
+                (id, shown(&address), occupant(client, &address, alive).await)
             });
         for (id, address, found) in join_all(probes).await {
             let is_fenced = |facts: &BrokerFacts| facts.id == id && facts.state == State::Fenced;
@@ -112,10 +113,18 @@ async fn addresses_of_absent(
     Some(addresses)
 }
 
-async fn own_mark(client: &Client, brokers: &[BrokerFacts]) -> Option<u64> {
-    let alive = brokers.iter().find(|facts| facts.state == State::Alive)?;
-    let query = send_query(client, To::Broker(alive.id), MARK_TAG, Vec::new());
-    timeout(RETRY_TIMEOUT, query).await.ok()?.ok()?
+async fn running_brokers(client: &Client, brokers: &[BrokerFacts]) -> Option<Running> {
+    let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
+    let ids = Vec::from_iter(alive.map(|facts| facts.id));
+    let query = send_query::<Membership>(
+        client,
+        To::Broker(*ids.first()?),
+        MEMBERSHIP_TAG,
+        Vec::new(),
+    );
+    let response = timeout(RETRY_TIMEOUT, query).await;
+    let mark = response.ok().and_then(|response| response.ok()??.mark);
+    Some(Running { ids, mark })
 }
 
 /// The listener at an absent broker's address.
@@ -127,10 +136,14 @@ enum Occupant {
 }
 
 /// The connection is not pooled, because requests for any broker would then use it.
-async fn occupant(client: &Client, address: &Address, mark: Option<u64>) -> Option<Occupant> {
+async fn occupant(
+    client: &Client,
+    address: &Address,
+    running: Option<&Running>,
+) -> Option<Occupant> {
     let probe = async {
         let mut link = client.connect(address).await?;
-        other_cluster_id(client, &mut link, mark).await
+        other_cluster_id(client, &mut link, running).await
     };
     match timeout(RETRY_TIMEOUT, probe).await.ok()? {
         Ok(other) => Some(other.map_or(Occupant::Process, Occupant::OtherCluster)),

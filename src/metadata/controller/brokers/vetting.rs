@@ -249,15 +249,18 @@ impl MetadataImage {
         self.verdicts().witnesses.contains(&id)
     }
 
-    /// The other witnesses with whose object store that of broker `me` is compared. A suspect one counts only if `me` is suspect too, as both are
-    /// if the only two brokers differ.
+    /// The other witnesses with whose object store that of broker `me` is compared. One whose store is suspect counts only if that of `me` is too, as
+    /// both are if the only two brokers have different URLs.
     pub fn store_witnesses(&self, me: NodeId) -> impl Iterator<Item = NodeId> {
+        let has_suspect_store = |id| {
+            let objection = self.objection(id);
+            objection
+                .is_some_and(|own| matches!(own, Objection::Store(_)) || own.names(options::STORE))
+        };
         let verdicts = self.verdicts();
-        let all = verdicts
-            .witnesses
-            .intersection(&verdicts.with_store)
-            .copied();
-        all.filter(move |id| *id != me && (self.is_suspect(me) || !self.is_suspect(*id)))
+        let all = verdicts.witnesses.intersection(&verdicts.with_store);
+        all.copied()
+            .filter(move |id| *id != me && (has_suspect_store(me) || !has_suspect_store(*id)))
     }
 
     /// The witnesses' reports that they cannot connect to this broker's current process.

@@ -1,4 +1,4 @@
-//! Reports the options and log directories that a node had at its previous start, and lacks now.
+//! Reports the options and log directories that a node had at an earlier start, and lacks now.
 //!
 //! A missing line or volume looks like a deliberate change. An omission is therefore only a notice, and changes no decision.
 
@@ -104,11 +104,11 @@ impl NodeOptions {
         let mut previous = previous.clone();
         previous.expire_omissions(now);
         let earlier = previous.omitted.unwrap_or_default();
-        // The directory on an empty mount point is not missed once the volume is back.
-        before.directories.retain(|path, _| {
-            let original = earlier.directories.get(path);
-            original.is_none_or(|id| dirs.iter().all(|dir| dir.id != Some(*id)))
-        });
+        // Once a volume is back, the directories of the faulty start are not missed.
+        let has_returned = |id: &TopicId| dirs.iter().any(|dir| dir.id == Some(*id));
+        if earlier.directories.values().any(has_returned) {
+            before.directories.clear();
+        }
         let is_new = before.clone().omitted_by(own, dirs).is_some();
         before.options.extend(earlier.options);
         before.retention.extend(earlier.retention);
@@ -137,7 +137,7 @@ pub(super) fn notices(id: NodeId, all: &BTreeMap<NodeId, NodeOptions>) -> Vec<Fi
         cause: format!("node {id} has started without the log directory that it had at {path}"),
         evidence: vec!["its replicas are copied again from the other brokers".to_owned()],
         next: format!(
-            "if the volume is not mounted, or is missing from log.dirs, correct that and restart node {id}. If you have replaced or remounted the disk, no action is needed"
+            "if the volume is not mounted, or is missing from log.dirs, correct that and restart node {id}. If you have replaced or remounted the disk, no action is needed. This notice ends after a day"
         ),
     });
     directories.chain(of_options(id, omitted, all)).collect()
@@ -171,12 +171,12 @@ fn of_options(id: NodeId, omitted: &Setup, all: &BTreeMap<NodeId, NodeOptions>) 
     };
     (!names.is_empty()).then(|| Finding {
         cause: format!(
-            "node {id} has started without {}, which it had at its previous start",
+            "node {id} has started without {}, which it had before",
             listed(&names)
         ),
         evidence: evidence.into_values().collect(),
         next: format!(
-            "unless this is intended, restore the configuration of node {id}, and restart it{drain}"
+            "unless this is intended, restore the configuration of node {id}, and restart it{drain}. This notice ends after a day"
         ),
     })
 }
@@ -225,9 +225,8 @@ mod tests {
             (hours, "", &[""], None),
         ];
         for (before, now, others, expected) in table {
-            let expected = expected.map(|name| {
-                format!("node 1 has started without {name}, which it had at its previous start")
-            });
+            let expected = expected
+                .map(|name| format!("node 1 has started without {name}, which it had before"));
             let found = causes(setup(before), now, &[], others);
             assert_eq!(found, Vec::from_iter(expected), "{before} => {now}");
         }

@@ -12,11 +12,12 @@ use crate::source::Source;
 use crate::status::describe_uncopied;
 use crate::{ClusterLinks, offset_lookup};
 use dohle_base::cold::join_all;
+use dohle_base::types::TopicPartition;
 use dohle_client::To;
 use dohle_client::facts::query_report;
 use dohle_controller::links::{Link, LinkedTopic, MirrorState};
 use dohle_explain::Finding;
-use dohle_explain::running::MARK_TAG;
+use dohle_explain::running::{MEMBERSHIP_TAG, Membership};
 use dohle_links_logic::reverse_link::Written;
 use dohle_node::Node;
 use dohle_node::peer_requests::{PeerRequest, QueryHandler, Sender};
@@ -102,7 +103,8 @@ async fn uncopied(
 ) -> Option<Vec<Uncopied>> {
     let client = service.source_client(&node.metadata(), link).ok()?;
     // After a migration, the source's address may lead to this cluster.
-    let mark = query_report::<u64>(&client, To::Any, MARK_TAG).await;
+    let mark = query_report::<Membership>(&client, To::Any, MEMBERSHIP_TAG).await;
+    let mark = mark.and_then(|theirs| theirs.mark);
     if mark.is_some() && mark == node.metadata().founding() {
         return None;
     }
@@ -112,12 +114,14 @@ async fn uncopied(
         .await
         .ok()?;
     let of_topic = |topic: &&LinkedTopic| {
-        let keys = offset_lookup::partitions_of(node, [topic.name.as_str()]);
-        let partitions = keys.into_iter().filter_map(|key| {
-            let (from, there) = (
-                Written::at_promotion(topic.own_from(key.partition)?),
-                ends.get(&key)?,
-            );
+        // A producer may have caused the source to create the topic again, and the source may have more partitions.
+        let is_recreated = topic.was_made_again(source.id(&topic.name)?);
+        let indexes = (0..).take(source.leaders(&topic.name).len());
+        let partitions = indexes.filter_map(|index| {
+            let key = TopicPartition::new(topic.name.as_str(), index);
+            let from = topic.own_from(key.partition)?;
+            let from = Written::at_promotion(if is_recreated { 0 } else { from });
+            let there = ends.get(&key)?;
             (there.end > from.there).then(|| describe_uncopied(&key, from, there))
         });
         let partitions = Vec::from_iter(partitions.take(MAX_PARTITIONS));

@@ -13,14 +13,33 @@ pub const MAX_DIRECTORIES: usize = 3;
 /// `directories` belong to tiers that have a published list. Fails if the store has no list in any of them. Returns false if there are no
 /// directories.
 pub async fn confirm(store: &impl Objects, directories: &[String]) -> Result<bool, TierError> {
-    let Some(first) = directories.first() else {
+    Ok(find_list(store, directories).await?.is_some())
+}
+
+/// Like `confirm`, and also downloads the list, because credentials may allow only listing.
+pub async fn read_list(store: &impl Objects, directories: &[String]) -> Result<bool, TierError> {
+    let Some(key) = find_list(store, directories).await? else {
         return Ok(false);
+    };
+    match store.get(&key).await {
+        // The leader may have just replaced the list.
+        Err(error) if error.kind != ErrorKind::Missing => Err(error),
+        _ => Ok(true),
+    }
+}
+
+async fn find_list(
+    store: &impl Objects,
+    directories: &[String],
+) -> Result<Option<String>, TierError> {
+    let Some(first) = directories.first() else {
+        return Ok(None);
     };
     for directory in directories {
         let prefix = format!("{directory}{LIST_PREFIX}");
         let keys = store.list(directory, &prefix, 1).await?;
-        if keys.iter().any(|key| key.starts_with(&prefix)) {
-            return Ok(true);
+        if let Some(key) = keys.into_iter().find(|key| key.starts_with(&prefix)) {
+            return Ok(Some(key));
         }
     }
     Err(TierError::new(
@@ -42,6 +61,7 @@ mod tests {
         let directories = ["lost/0/".to_owned(), DIRECTORY.to_owned()];
         let (right, wrong) = (TestStore::with_list(1).0, TestStore::new());
         assert_eq!(run(confirm(&right, &directories)), Ok(true));
+        assert_eq!(run(read_list(&right, &directories)), Ok(true));
         assert_eq!(run(confirm(&wrong, &[])), Ok(false));
         let error = run(confirm(&wrong, &directories)).unwrap_err();
         assert!(error.message.contains("remote.log.storage.url"), "{error}");

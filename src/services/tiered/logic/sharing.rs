@@ -35,28 +35,30 @@ pub enum Verdict {
     AskAgain,
 }
 
-/// The result of the last probe that has passed.
+/// The results of the earlier probes.
 #[derive(Debug, Default)]
 pub struct Proof {
-    /// Each reader, and whether it could tell.
+    /// Each reader, and whether it need not be asked again.
     readers: Vec<(Reader, bool)>,
     at: Tick,
+    /// Several readers have refuted the store. One alone may have the wrong store itself, so its refutation ends when it stops.
+    refusal: Option<TierError>,
 }
 
 impl Proof {
-    fn could_tell(&self, reader: &Reader) -> Option<bool> {
+    fn is_settled(&self, reader: &Reader) -> Option<bool> {
         let known = self.readers.iter().find(|(known, _)| known == reader);
-        known.map(|(_, could_tell)| *could_tell)
+        known.map(|(_, is_settled)| *is_settled)
     }
 
     /// Whether a write needs a new probe first.
     pub fn is_due(&self, readers: &[Reader], now: Tick) -> bool {
         let is_recent = now < self.at.plus_ms(RECHECK_MS);
-        let is_settled = |reader| {
-            self.could_tell(reader)
-                .is_some_and(|could| could || is_recent)
+        let needs_no_probe = |reader| {
+            self.is_settled(reader)
+                .is_some_and(|is_settled| is_settled || is_recent)
         };
-        !readers.iter().all(is_settled)
+        self.refusal.is_some() || !readers.iter().all(needs_no_probe)
     }
 
     /// `reads` has, for each reader, whether it has found the probe that was written at `written`. With one wrong store among three, only that one fails.
@@ -75,15 +77,27 @@ impl Proof {
                  check that remote.log.storage.url is the same on all brokers, and that all have mounted the same shared directory",
                 missed.join(", ")
             );
-            return Err(TierError::new(ErrorKind::Store, message));
+            let error = TierError::new(ErrorKind::Store, message);
+            if missed.len() > 1 {
+                self.refusal = Some(error.clone());
+            }
+            return Err(error);
+        }
+        self.refusal.take_if(|_| told > 0);
+        if let Some(refusal) = &self.refusal {
+            return Err(refusal.clone());
         }
         let has_new_reader = reads
             .iter()
-            .any(|(reader, _)| self.could_tell(reader).is_none());
+            .any(|(reader, _)| self.is_settled(reader).is_none());
         if told == 0 && has_new_reader && now < written.plus_ms(MAX_WAIT_MS) {
             return Ok(Verdict::AskAgain);
         }
-        self.readers = Vec::from_iter(reads.iter().map(|(reader, read)| (*reader, read.is_some())));
+        let is_conclusive = (told - missed.len()) * 2 >= reads.len();
+        let settled = reads
+            .iter()
+            .map(|(reader, read)| (*reader, is_conclusive || read.is_some()));
+        self.readers = settled.collect();
         self.at = now;
         Ok(Verdict::Write)
     }
@@ -141,6 +155,17 @@ mod tests {
             Ok(Verdict::Write)
         );
         assert!(proof.on_reads(&reads("m?"), later, later).is_err());
+    }
+
+    #[test]
+    fn a_refutation_by_several_readers_outlasts_them() {
+        for (refuting, lasts) in [("m?", false), ("mm", true)] {
+            let mut proof = Proof::default();
+            let mut ask = |letters| proof.on_reads(&reads(letters), Tick(0), Tick(0));
+            assert!(ask(refuting).is_err());
+            assert_eq!(ask("").is_err(), lasts);
+            assert_eq!(ask("f?"), Ok(Verdict::Write));
+        }
     }
 
     #[test]

@@ -53,12 +53,22 @@ pub(crate) async fn check_not_empty(image: &MetadataImage, store: &Store) -> Res
 
 /// Returns false if the cluster has published no segment.
 pub(crate) async fn confirm(image: &MetadataImage, store: &Store) -> Result<bool, TierError> {
+    location::confirm(store, &published_directories(image)).await
+}
+
+/// Like `confirm`, and also downloads a list.
+pub(crate) async fn read_list(image: &MetadataImage, store: &Store) -> Result<bool, TierError> {
+    let has_read = location::read_list(store, &published_directories(image)).await?;
+    store.is_confirmed.fetch_or(has_read, Relaxed);
+    Ok(has_read)
+}
+
+fn published_directories(image: &MetadataImage) -> Vec<String> {
     let published = image.tiers().filter(|(key, head)| {
         !head.is_retired && head.live_list().is_some() && image.topic_by_id(key.0).is_some()
     });
     let directories = published.map(|(_, head)| head.directory.clone());
-    let directories: Vec<String> = directories.take(location::MAX_DIRECTORIES).collect();
-    location::confirm(store, &directories).await
+    directories.take(location::MAX_DIRECTORIES).collect()
 }
 
 /// Succeeds without confirming the store while the cluster has published no segment.

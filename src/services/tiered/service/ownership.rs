@@ -97,6 +97,10 @@ impl Gate {
         self.checked.lock().access
     }
 
+    pub(crate) fn node(&self) -> Option<Arc<Node>> {
+        self.node.upgrade()
+    }
+
     pub(crate) fn metadata(&self) -> Option<Arc<MetadataImage>> {
         self.node.upgrade().map(|node| node.metadata())
     }

@@ -1,4 +1,4 @@
-//! Writes and reads the probes of `dohle_tiered_logic::sharing`, before this broker writes a segment, a list or a backup.
+//! Writes and reads the probes of `dohle_tiered_logic::sharing`, before this broker writes any object other than a claim.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use dohle_tiered_logic::sharing::{self, Proof, Reader, Verdict};
 use dohle_tiered_logic::{ErrorKind, TierError};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct Sharing(tokio::sync::Mutex<Proof>);
@@ -38,17 +38,25 @@ impl PeerRequest for ReadProbe {
 
 /// Returns once this broker may write.
 pub(crate) async fn check(node: &Node, store: &Store) -> Result<(), TierError> {
+    refutation(node, store).await?.map_or(Ok(()), Err)
+}
+
+/// The reason why the other brokers do not read this store. Fails if the probe cannot be written.
+pub(crate) async fn refutation(node: &Node, store: &Store) -> Result<Option<TierError>, TierError> {
     let mut proof = store.sharing.0.lock().await;
     let readers = || sharing::readers(&node.metadata(), node.id);
     if !proof.is_due(&readers(), monotonic_clock()) {
-        return Ok(());
+        return Ok(None);
     }
     let key = sharing::probe_key(&cluster_directory(&node.metadata()), node.id);
     let request = &ReadProbe {
         node: node.id.0,
         content: rand::random::<u64>().to_string(),
     };
-    store.put(&key, request.content.clone().into()).await?;
+    store.permit().await?;
+    store
+        .put_ungated(&key, request.content.clone().into())
+        .await?;
     let written = monotonic_clock();
     let read = |reader: Reader| async move {
         let response = timeout(READ_TIMEOUT, peer_requests::send(node, reader.0, request)).await;
@@ -64,7 +72,7 @@ pub(crate) async fn check(node: &Node, store: &Store) -> Result<(), TierError> {
     };
     // The credentials may not allow deletion.
     let _ = store.delete(vec![key]).await;
-    verdict.map(drop)
+    Ok(verdict.err())
 }
 
 pub(crate) struct ProbeReader(pub Arc<OnceLock<Arc<crate::reader::Reader>>>);

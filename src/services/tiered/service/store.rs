@@ -304,6 +304,9 @@ impl BackupStore for Store {
 
 impl Objects for Store {
     async fn put(&self, key: &str, data: Bytes) -> Result<(), TierError> {
+        if let Some(node) = self.gate.as_ref().and_then(|gate| gate.node()) {
+            Box::pin(crate::sharing::check(&node, self)).await?;
+        }
         self.permit().await?;
         self.put_ungated(key, data).await
     }

@@ -1,6 +1,5 @@
 //! Checks a broker's object store before the broker leads a tiered partition, and reports the result to `dohle_controller::vetting::store`.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -19,10 +18,10 @@ use dohle_tiered_logic::sharing;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A client with a wrong endpoint retries for much longer.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Asks whether a broker finds the published segment lists now.
+/// Asks whether a broker can read a published segment list now.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FindLists;
 
@@ -31,43 +30,51 @@ impl PeerRequest for FindLists {
     type Response = bool;
 }
 
-/// Runs until the store is confirmed, and that result is stored.
+/// Runs until the broker has read a list, and that result is stored.
 pub(crate) async fn run(node: Arc<Node>, store: Arc<Store>) {
     let mut warned_at: Option<Instant> = None;
     loop {
-        let error = match timeout(CHECK_TIMEOUT, location::check(&node, &store)).await {
-            Ok(result) => result.err().map(|error| error.to_string()),
-            Err(_) => Some(format!(
-                "the object store has not responded within {CHECK_TIMEOUT:?}"
-            )),
-        };
-        let is_confirmed = error.is_none() && store.is_confirmed.load(Relaxed);
-        let others = match &error {
-            Some(_) if store::failure(&node.metadata(), node.id).is_none() => {
-                ask_others(&node).await
+        let (mut result, mut others) = (check_own(&node, &store).await, Vec::new());
+        if result.is_err() && store::failure(&node.metadata(), node.id).is_none() {
+            others = ask_others(&node).await;
+            if others.contains(&true) {
+                // An outage may have ended meanwhile.
+                result = check_own(&node, &store).await;
             }
-            _ => Vec::new(),
-        };
+        }
         let others = &others;
-        let check = error
-            .as_deref()
-            .map_or(StoreCheck::Passed, |error| StoreCheck::Failed {
-                error,
-                others,
-            });
+        let check = match &result {
+            Ok(_) => StoreCheck::Passed,
+            Err(error) => StoreCheck::Failed { error, others },
+        };
         let command = store::report(&node.metadata(), node.id, check);
         match command {
             Some(command) => drop(node.metadata.submit(command).await),
-            None if is_confirmed => return,
+            None if result == Ok(true) => return,
             None => {}
         }
-        if let Some(error) = error
+        if let Err(error) = result
             && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
         {
             dohle_base::warn!(url = store.bucket.url(), %error, "object store check failed; this broker uploads no segments until it passes");
             warned_at = Some(Instant::now());
         }
         sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Returns false while the cluster has published no list.
+async fn check_own(node: &Node, store: &Store) -> Result<bool, String> {
+    let read = timeout(CHECK_TIMEOUT, location::read_list(&node.metadata(), store)).await;
+    let read =
+        read.map_err(|_| format!("the object store has not responded within {CHECK_TIMEOUT:?}"))?;
+    if !read.map_err(|error| error.to_string())? {
+        return Ok(false);
+    }
+    // An old copy of the store has lists too. A store that rejects the probe can still serve the history.
+    match timeout(2 * CHECK_TIMEOUT, crate::sharing::refutation(node, store)).await {
+        Ok(Ok(Some(refutation))) => Err(refutation.to_string()),
+        _ => Ok(true),
     }
 }
 
@@ -93,7 +100,7 @@ impl PeerHandler for ListFinder {
         let finding = self.0.get().map(|reader| {
             let (store, image) = (Arc::clone(&reader.store), node.metadata());
             let find =
-                async move { timeout(CHECK_TIMEOUT, location::confirm(&image, &store)).await };
+                async move { timeout(CHECK_TIMEOUT, location::read_list(&image, &store)).await };
             reader.runtime.spawn(find)
         });
         Box::pin(async move {

@@ -253,7 +253,6 @@ impl Uploader {
 
 impl Objects for Uploader {
     async fn put(&self, key: &str, data: Bytes) -> Result<(), TierError> {
-        crate::sharing::check(&self.node, &self.store).await?;
         self.store.put(key, data).await
     }
 

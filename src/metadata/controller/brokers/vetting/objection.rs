@@ -1,6 +1,7 @@
 //! The reasons why a broker is suspect, in the words of the log, `dohle explain` and `dohle balance`.
 
 use super::access::Mismatch;
+use super::options::RETENTION_BYTES;
 use super::retention::Shortfall;
 use dohle_base::config::UpdateMode;
 use dohle_base::config::broker::spec;
@@ -165,9 +166,10 @@ impl Objection {
                 access_settings(mismatches, |mismatch| &mismatch.wanted)
             ),
             Self::Deletes(shortfalls) | Self::Rejects(shortfalls) => format!(
-                "set {} on broker {broker}, and restart it. If the change is intended, {}make it on half of the other brokers that have replicas",
+                "set {} on broker {broker}, and restart it. If the change is intended, {}make it on half of the other brokers that have replicas{}",
                 settings(shortfalls, |shortfall| &shortfall.usual),
-                if shortfalls.iter().all(is_dynamic) { "set it as a dynamic config, or " } else { "" }
+                if shortfalls.iter().all(is_dynamic) { "set it as a dynamic config, or " } else { "" },
+                smaller_disk(broker, shortfalls).unwrap_or_default()
             ),
             Self::Store(_) => format!(
                 "check that broker {broker} has the others' remote.log.storage.url, endpoint and credentials, that it can reach the store, and that a shared directory is mounted"
@@ -181,6 +183,16 @@ impl Objection {
             Self::Unproved => "wait a few seconds".to_owned(),
         }
     }
+}
+
+fn smaller_disk(broker: NodeId, shortfalls: &[Shortfall]) -> Option<String> {
+    let own = &shortfalls
+        .iter()
+        .find(|one| one.option == RETENTION_BYTES)?
+        .own;
+    Some(format!(
+        ". If the broker's disk is too small for the others' limit, run `dohle configs set broker/{broker} {RETENTION_BYTES}={own}` before the disk fills"
+    ))
 }
 
 fn is_dynamic(shortfall: &Shortfall) -> bool {

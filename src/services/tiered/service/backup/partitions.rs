@@ -69,7 +69,6 @@ impl RoundSource {
 
 impl Objects for RoundSource {
     async fn put(&self, key: &str, data: Bytes) -> Result<(), TierError> {
-        crate::sharing::check(&self.node, &self.store).await?;
         self.store.wait_for_copy_quota(data.len()).await;
         let _lease = memory::charge(data.len());
         self.store.put(key, data).await
