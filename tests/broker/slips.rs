@@ -374,3 +374,29 @@ fn a_new_broker_that_cannot_read_the_tiered_segments_is_suspect() {
     std::os::unix::fs::symlink(&shares[0], &shares[1]).unwrap();
     await_log(&second, "broker is no longer suspect");
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_broker_writes_no_table_to_a_folder_that_the_others_do_not_see() {
+    // The path is the same, but leads to another directory in each process.
+    let common = format!(
+        "{} iceberg.warehouse.url=/proc/self/cwd/share",
+        voters::<1>()
+    );
+    let [first, second] = [1, 2].map(|id| BrokerProcess::start(&format!("{common} node.id={id}")));
+    first.run(
+        "topics create events --partitions 1 --replicas 2 -c iceberg.enable=true -c iceberg.commit.interval.ms=1000",
+        "created",
+    );
+    first.run("produce events first", "");
+    let shares = [&first, &second].map(|broker| broker.dir.path().join("share"));
+    shares
+        .iter()
+        .for_each(|share| std::fs::create_dir_all(share).unwrap());
+    await_output(
+        &first,
+        "explain",
+        "that all have mounted the same shared folder",
+    );
+    assert!(shares.iter().all(|share| !share.join("kafka").exists()));
+}

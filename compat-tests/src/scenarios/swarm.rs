@@ -93,6 +93,7 @@ const PINNED_SLIPS: &[&str] = &[
     "add-broker/with-id-and-disks-of-4",
     "add-broker/without-log.retention.ms",
     "add-broker/with-closed-address",
+    "add-broker-with-options/without-broker.rack",
     "restart-single-node/without-journal",
     "restart-broker/with-stored-address",
     "restart-broker/with-old-partitions",

@@ -325,6 +325,7 @@ fn suspect_brokers(image: &MetadataImage) -> Vec<Slip> {
                 | Objection::Rejects(_)
                 | Objection::Access(_)
                 | Objection::Store(_)
+                | Objection::LacksOptions(_)
         ),
         ..Slip::new(
             id.0,

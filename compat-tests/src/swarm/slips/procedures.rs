@@ -231,6 +231,14 @@ const PROCEDURES: &[Procedure] = &[
         ..FOUR_NODES
     },
     Procedure {
+        name: "add-broker-with-options",
+        manual: ("replicas.md", &["Add a node"]),
+        options: "broker.rack=zone-{id} transaction.max.timeout.ms=3600000 group.min.session.timeout.ms=3000",
+        steps: &[on(4, Start)],
+        has_start_slips: true,
+        ..THREE_NODES
+    },
+    Procedure {
         name: "add-voter",
         manual: ("replicas.md", &["Change the voters"]),
         steps: &[on(4, Run(ADD_VOTER))],

@@ -26,6 +26,17 @@ const DELETED_KEY: u64 = u64::MAX;
 
 const RETENTION_LINES: [&str; 2] = ["log.retention.ms", "log.cleanup.policy"];
 
+/// Whether a new broker must not get partitions without this line.
+fn is_needed(name: &str) -> bool {
+    let others = [
+        "broker.rack",
+        "transaction.max.timeout.ms",
+        "group.min.session.timeout.ms",
+        "remote.log.storage.system.enable",
+    ];
+    RETENTION_LINES.contains(&name) || others.contains(&name)
+}
+
 /// The parts of another node with which a node starts, while that node is running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Copied {
@@ -135,7 +146,7 @@ impl WrongStart {
         let is_new = !procedure.has_run(procedure.steps[0].machine);
         match self {
             Self::MissingLine("process.roles") => true,
-            Self::MissingLine(name) => is_new && RETENTION_LINES.contains(&name),
+            Self::MissingLine(name) => is_new && is_needed(name),
             Self::MissingShare | Self::OldShare | Self::ClosedAddress => is_new,
             _ => false,
         }
@@ -170,7 +181,7 @@ impl WrongStart {
             // An observer needs this listener only to become a voter.
             Self::MissingLine("ensemble.listener") => false,
             // The other lines change nothing on a new observer: it advertises the address that it binds, and the voters decide the rest.
-            Self::MissingLine(name) => procedure.has_run(node) || RETENTION_LINES.contains(&name),
+            Self::MissingLine(name) => procedure.has_run(node) || is_needed(name),
             Self::StoredAddress
             | Self::MissingJournal
             | Self::OldSnapshot

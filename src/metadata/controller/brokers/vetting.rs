@@ -18,6 +18,7 @@
 pub mod access;
 pub mod earlier_releases;
 pub mod hand_over;
+mod missing_lines;
 pub mod objection;
 pub mod options;
 pub(crate) mod probation;
@@ -39,6 +40,7 @@ use crate::image::{BrokerRegistration, MetadataImage};
 use crate::records::services::ServiceRecord;
 use crate::records::{BrokerEndpoint, ConfigResourceType, Record};
 use dohle_base::cold::CollectMap;
+use dohle_base::config::table_options::WAREHOUSE_URL;
 use dohle_base::types::NodeId;
 
 /// How a broker ranks as a partition's leader. The lowest is the best.
@@ -63,7 +65,8 @@ pub struct ConnectionFailure<'a> {
 #[derive(Default)]
 struct Verdicts {
     witnesses: BTreeSet<NodeId>,
-    with_store: BTreeSet<NodeId>,
+    /// The witnesses that have a URL, by the name of its option.
+    with_store: BTreeMap<&'static str, Vec<NodeId>>,
     /// By the unreachable broker, and then by the witness.
     failures: BTreeMap<NodeId, BTreeMap<NodeId, reachability::Failure>>,
     objections: BTreeMap<NodeId, Objection>,
@@ -102,7 +105,9 @@ pub(crate) fn depends_on(record: &Record) -> bool {
         Record::RegisterBroker(_) | Record::BrokerChange(_) | Record::UnregisterBroker(_) => true,
         Record::Config(config) if config.resource_type == ConfigResourceType::Broker => {
             let key = config.key.as_str();
-            RECORDS.contains(&key) || options::is_compared(key)
+            RECORDS.contains(&key)
+                || options::is_compared(key)
+                || missing_lines::needed(key).is_some()
         }
         _ => false,
     }
@@ -121,12 +126,15 @@ impl Verdicts {
             .filter_map(|broker| Some((broker.id, RetentionOptions::of_process(image, broker)?)))
             .collect_map();
         let witnesses = published.keys().filter(|id| !probations.contains_key(id));
-        let with_store = published.iter().filter(|(_, own)| own.has_store());
         let mut verdicts = Self {
             witnesses: witnesses.copied().collect(),
-            with_store: with_store.map(|(id, _)| *id).collect(),
             ..Self::default()
         };
+        for option in [options::STORE, WAREHOUSE_URL] {
+            let has_url = |id: &NodeId| published.get(id).is_some_and(|own| own.has_url(option));
+            let ids = verdicts.witnesses.iter().copied().filter(has_url);
+            verdicts.with_store.insert(option, ids.collect());
+        }
         for witness in &verdicts.witnesses {
             for (id, failure) in Reachability::current(image, *witness) {
                 let failures = verdicts.failures.entry(id).or_default();
@@ -145,20 +153,30 @@ impl Verdicts {
                 let values = published.get(&broker.id).map(|own| &own.values);
                 access::objection(image, &electorate, broker, values)
             };
+            let lacks_lines = || {
+                probations.get(&broker.id)?;
+                let own = published.get(&broker.id)?.lines.as_ref()?;
+                let missing = missing_lines::find(image, &electorate, broker.id, own);
+                (!missing.is_empty()).then_some(Objection::LacksOptions(missing))
+            };
             let is_unproved = || verdicts.witnesses.iter().any(|id| *id != broker.id);
-            let own = published.get(&broker.id);
-            let was_controller = own.is_some_and(RetentionOptions::is_former_controller);
+            let was_controller = || {
+                probations.get(&broker.id)?;
+                let own = published.get(&broker.id)?;
+                own.is_former_controller()
+                    .then_some(Objection::FormerController)
+            };
             let on_probation = || match probations.get(&broker.id)?.was_removed {
-                _ if was_controller => Some(Objection::FormerController),
                 true => Some(Objection::Removed),
                 false => is_unproved().then_some(Objection::Unproved),
             };
-            let objection = verdicts
-                .unreachable(broker.id)
+            let objection = was_controller()
+                .or_else(|| verdicts.unreachable(broker.id))
                 .or_else(|| verdicts.shared_address(image, broker, &probations))
                 .or_else(falls_short)
                 .or_else(differs_in_access)
                 .or_else(|| store::failure(image, broker.id).map(Objection::Store))
+                .or_else(lacks_lines)
                 .or_else(on_probation);
             verdicts
                 .objections
@@ -249,16 +267,18 @@ impl MetadataImage {
         self.verdicts().witnesses.contains(&id)
     }
 
-    /// The other witnesses with whose object store that of broker `me` is compared. One whose store is suspect counts only if that of `me` is too, as
-    /// both are if the only two brokers have different URLs.
-    pub fn store_witnesses(&self, me: NodeId) -> impl Iterator<Item = NodeId> {
-        let has_suspect_store = |id| {
-            let objection = self.objection(id);
-            objection
-                .is_some_and(|own| matches!(own, Objection::Store(_)) || own.names(options::STORE))
+    /// The other witnesses that have a URL in `option`. One whose store is suspect counts only if that of `me` is too, as both are if the only two
+    /// brokers have different URLs.
+    pub fn store_witnesses(
+        &self,
+        me: NodeId,
+        option: &'static str,
+    ) -> impl Iterator<Item = NodeId> {
+        let has_suspect_store = move |id| match self.objection(id) {
+            Some(Objection::Store(_)) => option == options::STORE,
+            objection => objection.is_some_and(|own| own.names(option)),
         };
-        let verdicts = self.verdicts();
-        let all = verdicts.witnesses.intersection(&verdicts.with_store);
+        let all = self.verdicts().with_store.get(option).into_iter().flatten();
         all.copied()
             .filter(move |id| *id != me && (has_suspect_store(me) || !has_suspect_store(*id)))
     }

@@ -19,6 +19,7 @@ use dohle_base::disk::background::{self, Work};
 use dohle_base::disk::log_dir_storage::is_damage;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::types::{Offset, TimestampMs};
+use dohle_log::Appender;
 use dohle_log::integrity::DamagedRange;
 use dohle_log::{AppendError, FetchedSlice, LogConfig, LogManager, PartitionLog, ReadError, Reads};
 
@@ -299,6 +300,10 @@ impl Partition {
         let swapped = self.try_swap(logs, now);
         let mut state = self.state.lock();
         self.release_flushes(&mut state);
+        if matches!(swapped, Ok(Swap::Done)) && state.usable().is_ok() {
+            // The swap has written a producer snapshot. The directory reports a failure, and the files stay listed for the next flush.
+            let _ = Appender::new(&mut state).sync_small_files();
+        }
         swapped
     }
 

@@ -240,9 +240,13 @@ impl<'a> Appender<'a> {
         Ok(())
     }
 
-    /// A roll that no append follows. The next flush may be days away, so the roll's small files are synced and closed now.
     pub fn roll_without_append(&mut self) -> io::Result<()> {
         self.roll()?;
+        self.sync_small_files()
+    }
+
+    /// Syncs and closes the indexes and snapshots that await the next flush, which is days away if no append follows.
+    pub fn sync_small_files(&mut self) -> io::Result<()> {
         // They stay listed meanwhile, because a concurrent flush must not complete without them.
         let files = self.unsynced.clone();
         self.unlocked(|| files.iter().try_for_each(|file| file.sync_data()))?;

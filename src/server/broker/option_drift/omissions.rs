@@ -30,6 +30,9 @@ pub(super) struct Setup {
     /// The online log directories that have logs, by path.
     #[n(2)]
     directories: BTreeMap<String, TopicId>,
+    /// Set unless the node is an edge broker.
+    #[n(3)]
+    may_lead: Option<bool>,
 }
 
 /// A log directory of this process.
@@ -69,6 +72,7 @@ impl Setup {
             options: names.map(str::to_owned).collect(),
             retention,
             directories: BTreeMap::new(),
+            may_lead: config.observer_topics.is_none().then_some(true),
         }
     }
 
@@ -91,6 +95,7 @@ impl Setup {
             let is_same = |dir: &Directory| dir.id.map_or(dir.path == *path, |own| own == *id);
             !directories.iter().any(is_same)
         });
+        self.may_lead.take_if(|_| later.may_lead.is_some());
         (self != Self::default()).then_some(self)
     }
 }
@@ -110,6 +115,7 @@ impl NodeOptions {
             before.directories.clear();
         }
         let is_new = before.clone().omitted_by(own, dirs).is_some();
+        before.may_lead = before.may_lead.or(earlier.may_lead);
         before.options.extend(earlier.options);
         before.retention.extend(earlier.retention);
         before.directories.extend(earlier.directories);
@@ -140,7 +146,17 @@ pub(super) fn notices(id: NodeId, all: &BTreeMap<NodeId, NodeOptions>) -> Vec<Fi
             "if the volume is not mounted, or is missing from log.dirs, correct that and restart node {id}. If you have replaced or remounted the disk, no action is needed. This notice ends after a day"
         ),
     });
-    directories.chain(of_options(id, omitted, all)).collect()
+    let edge = omitted.may_lead.map(|_| Finding {
+        cause: format!("node {id} has started with {OBSERVER_TOPICS}, which it did not have before"),
+        evidence: vec!["the cluster moves an edge broker's replicas to other brokers".to_owned()],
+        next: format!(
+            "unless node {id} is meant to be an edge broker, remove {OBSERVER_TOPICS}, and restart it. This notice ends after a day"
+        ),
+    });
+    directories
+        .chain(edge)
+        .chain(of_options(id, omitted, all))
+        .collect()
 }
 
 /// An option that no other node sets was probably removed on purpose. The exceptions are a role, which one node may have alone, and a single node's retention.
@@ -230,6 +246,13 @@ mod tests {
             let found = causes(setup(before), now, &[], others);
             assert_eq!(found, Vec::from_iter(expected), "{before} => {now}");
         }
+    }
+
+    #[test]
+    fn a_broker_that_has_become_an_edge_broker_is_named() {
+        let edge = "observer.topics=a";
+        assert_eq!(causes(setup(""), edge, &[], &[""]).len(), 1);
+        assert_eq!(causes(setup(edge), edge, &[], &[""]).len(), 0);
     }
 
     #[test]

@@ -3,7 +3,8 @@
 //! A reader that cannot tell, because it is starting or its store fails, neither confirms nor refutes the store, and is asked again. A broker without
 //! readers writes without a proof, so that the last running broker does not fill its disk.
 
-use crate::{ErrorKind, TierError};
+use std::fmt;
+
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::MetadataImage;
@@ -17,9 +18,10 @@ const RECHECK_MS: i64 = 60_000;
 /// A broker's process, by its broker epoch.
 pub type Reader = (NodeId, Zxid);
 
-pub fn readers(image: &MetadataImage, me: NodeId) -> Vec<Reader> {
+/// `option` has the URL of the store.
+pub fn readers(image: &MetadataImage, me: NodeId, option: &'static str) -> Vec<Reader> {
     let all = image
-        .store_witnesses(me)
+        .store_witnesses(me, option)
         .filter_map(|id| Some((id, image.broker(id)?.epoch)));
     all.take(MAX_READERS).collect()
 }
@@ -35,6 +37,16 @@ pub enum Verdict {
     AskAgain,
 }
 
+/// The brokers that have not found the probe.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Refuted(Vec<NodeId>);
+
+impl fmt::Display for Refuted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&Vec::from_iter(self.0.iter().map(NodeId::to_string)).join(", "))
+    }
+}
+
 /// The results of the earlier probes.
 #[derive(Debug, Default)]
 pub struct Proof {
@@ -42,7 +54,7 @@ pub struct Proof {
     readers: Vec<(Reader, bool)>,
     at: Tick,
     /// Several readers have refuted the store. One alone may have the wrong store itself, so its refutation ends when it stops.
-    refusal: Option<TierError>,
+    refusal: Option<Refuted>,
 }
 
 impl Proof {
@@ -67,18 +79,13 @@ impl Proof {
         reads: &[(Reader, Option<bool>)],
         written: Tick,
         now: Tick,
-    ) -> Result<Verdict, TierError> {
+    ) -> Result<Verdict, Refuted> {
         let told = reads.iter().filter(|(_, read)| read.is_some()).count();
         let missed = reads.iter().filter(|(_, read)| *read == Some(false));
-        let missed = Vec::from_iter(missed.map(|((id, _), _)| id.to_string()));
+        let missed = Vec::from_iter(missed.map(|((id, _), _)| *id));
         if missed.len() * 2 > told {
-            let message = format!(
-                "an object that this broker has written is missing from the object store of other brokers ({}); \
-                 check that remote.log.storage.url is the same on all brokers, and that all have mounted the same shared directory",
-                missed.join(", ")
-            );
-            let error = TierError::new(ErrorKind::Store, message);
-            if missed.len() > 1 {
+            let error = Refuted(missed);
+            if error.0.len() > 1 {
                 self.refusal = Some(error.clone());
             }
             return Err(error);

@@ -130,6 +130,7 @@ impl Service for TieredStorage {
         hooks.on_peer_request(Arc::new(TopicLookup));
         hooks.on_peer_request(Arc::new(sharing::ProbeReader(Arc::clone(&self.reader))));
         hooks.on_peer_request(Arc::new(store_report::ListFinder(Arc::clone(&self.reader))));
+        hooks.on_peer_request(Arc::new(ownership::shared_folder::ProbeFinder));
         hooks.on_peer_request(Arc::new(kept::requests::KeptHandler));
         let unrecorded = Arc::clone(&self.restores.unrecorded);
         hooks.before_deletion(Arc::new(kept::periods::BeforeDeletion(unrecorded)));

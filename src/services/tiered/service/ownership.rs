@@ -8,6 +8,7 @@ mod lost_directory;
 pub mod offline;
 mod preparation;
 pub(crate) mod shared;
+pub(crate) mod shared_folder;
 
 use std::hash::Hasher as _;
 use std::os::unix::fs::MetadataExt as _;

@@ -11,6 +11,7 @@ use crate::location;
 use crate::reader::Reader;
 use crate::store::Store;
 use dohle_base::cold::join_all;
+use dohle_controller::vetting::options::STORE;
 use dohle_controller::vetting::store::{self, StoreCheck};
 use dohle_node::Node;
 use dohle_node::peer_requests::{self, PeerHandler, PeerRequest, PeerResponse};
@@ -83,7 +84,7 @@ async fn ask_others(node: &Node) -> Vec<bool> {
         let response = timeout(CHECK_TIMEOUT, peer_requests::send(node, id, &FindLists)).await;
         matches!(response, Ok(Ok(response)) if response.value)
     };
-    let readers = sharing::readers(&node.metadata(), node.id);
+    let readers = sharing::readers(&node.metadata(), node.id, STORE);
     join_all(readers.into_iter().map(ask)).await
 }
 

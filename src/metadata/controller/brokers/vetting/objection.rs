@@ -1,15 +1,19 @@
 //! The reasons why a broker is suspect, in the words of the log, `dohle explain` and `dohle balance`.
 
 use super::access::Mismatch;
-use super::options::RETENTION_BYTES;
+use super::options::{RETENTION_BYTES, STORE};
 use super::retention::Shortfall;
 use dohle_base::config::UpdateMode;
 use dohle_base::config::broker::spec;
 use dohle_base::types::NodeId;
 
+const STORE_SWITCH: &str = "remote.log.storage.system.enable";
+
 /// Why the cluster moves nothing to a broker. If several apply, the first in this order counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Objection {
+    /// The broker is new, because a dedicated controller has started without `process.roles`.
+    FormerController,
     /// No witness can connect to the broker's inter-broker listener. The fields are one witness's report.
     Unreachable {
         witness: NodeId,
@@ -35,8 +39,8 @@ pub enum Objection {
     Access(Vec<Mismatch>),
     /// With this error, the broker fails to find the tiered segments that the others find.
     Store(String),
-    /// The broker is new, because a dedicated controller has started without `process.roles`.
-    FormerController,
+    /// The broker is new, and does not set these options, which most established brokers set.
+    LacksOptions(Vec<String>),
     /// The broker was unregistered, and has returned with one of its old log directories.
     Removed,
     /// The broker has registered without replicas, and no witness has connected to it yet.
@@ -58,6 +62,7 @@ impl Objection {
         match self {
             Self::Deletes(all) | Self::Rejects(all) => all.iter().any(|one| one.option == option),
             Self::Access(all) => all.iter().any(|one| one.option == option),
+            Self::LacksOptions(all) => all.iter().any(|one| one == option),
             _ => false,
         }
     }
@@ -72,6 +77,7 @@ impl Objection {
             | Self::LacksListener { .. }
             | Self::Access(_)
             | Self::Store(_)
+            | Self::LacksOptions(_)
             | Self::FormerController => "options",
             Self::Removed => "removed",
             Self::Unproved => "unproved",
@@ -112,6 +118,10 @@ impl Objection {
             ),
             Self::Store(_) => format!(
                 "broker {broker} cannot read the tiered segments that the other brokers read"
+            ),
+            Self::LacksOptions(names) => format!(
+                "broker {broker} lacks options that most other brokers set: {}",
+                names.join(", ")
             ),
             Self::FormerController => format!(
                 "broker {broker} was a dedicated controller, but has started without process.roles"
@@ -166,13 +176,21 @@ impl Objection {
                 access_settings(mismatches, |mismatch| &mismatch.wanted)
             ),
             Self::Deletes(shortfalls) | Self::Rejects(shortfalls) => format!(
-                "set {} on broker {broker}, and restart it. If the change is intended, {}make it on half of the other brokers that have replicas{}",
+                "set {}{} on broker {broker}, and restart it. If the change is intended, {}make it on half of the other brokers that have replicas{}",
+                match shortfalls.iter().any(|one| one.option == STORE && one.own.is_empty()) {
+                    true => format!("{STORE_SWITCH}=true, "),
+                    false => String::new(),
+                },
                 settings(shortfalls, |shortfall| &shortfall.usual),
                 if shortfalls.iter().all(is_dynamic) { "set it as a dynamic config, or " } else { "" },
                 smaller_disk(broker, shortfalls).unwrap_or_default()
             ),
             Self::Store(_) => format!(
                 "check that broker {broker} has the others' remote.log.storage.url, endpoint and credentials, that it can reach the store, and that a shared directory is mounted"
+            ),
+            Self::LacksOptions(names) => format!(
+                "set {} on broker {broker}, and restart it. If you intend the default, set that explicitly",
+                names.join(", ")
             ),
             Self::FormerController => format!(
                 "set process.roles=controller on node {broker}, restart it, and run `kafka-cluster.sh unregister --id {broker}`. If it is meant to have replicas, set process.roles=broker,controller instead, and restart it"
@@ -205,6 +223,7 @@ fn is_inherited(shortfalls: &[Shortfall]) -> bool {
 
 fn setting(option: &str, value: &str) -> String {
     match value {
+        "" if option == STORE => format!("{STORE_SWITCH}=false or an empty {option}"),
         "" => format!("an empty {option}"),
         value => format!("{option}={value}"),
     }

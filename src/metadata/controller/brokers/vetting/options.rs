@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 
 use crate::image::MetadataImage;
 use crate::records::ConfigResourceType;
+use dohle_base::config::table_options::WAREHOUSE_URL;
 use dohle_base::config::{BrokerConfig, ConfigOverrides, TOPIC_OPTIONS, topic};
 use dohle_base::types::NodeId;
 
@@ -12,8 +13,9 @@ pub const AUDIT_RETENTION: &str = "audit.log.topic.retention.ms";
 pub(super) const RETENTION_MS: &str = "log.retention.ms";
 pub(super) const RETENTION_BYTES: &str = "log.retention.bytes";
 pub(super) const POLICY: &str = "log.cleanup.policy";
+pub(super) const CLEANER: &str = "log.cleaner.enable";
 /// Its value is empty if tiered storage is disabled. A leader with another store cannot read a partition's history.
-pub(super) const STORE: &str = "remote.log.storage.url";
+pub const STORE: &str = "remote.log.storage.url";
 pub(super) const AUTHORIZER: &str = "authorizer.class.name";
 const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
 const SUPER_USERS: &str = "super.users";
@@ -45,13 +47,14 @@ pub(super) enum Demand {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Rule(pub &'static str, pub Harm, pub Demand);
 
-pub(super) const RULES: [Rule; 19] = {
+pub(super) const RULES: [Rule; 21] = {
     use Demand::{AtLeast, Includes, Same};
     use Harm::{ChangesAccess, Deletes, Rejects};
     [
         Rule(RETENTION_MS, Deletes, AtLeast),
         Rule(RETENTION_BYTES, Deletes, AtLeast),
         Rule(POLICY, Deletes, AtLeast),
+        Rule(CLEANER, Deletes, AtLeast),
         Rule("log.cleaner.delete.retention.ms", Deletes, AtLeast),
         Rule("log.cleaner.min.compaction.lag.ms", Deletes, AtLeast),
         // CreateTime lets old timestamps expire at once, and LogAppendTime overwrites the producer's timestamps.
@@ -65,6 +68,7 @@ pub(super) const RULES: [Rule; 19] = {
         Rule("log.message.timestamp.before.max.ms", Rejects, AtLeast),
         Rule("log.message.timestamp.after.max.ms", Rejects, AtLeast),
         Rule(STORE, Rejects, Same),
+        Rule(WAREHOUSE_URL, Rejects, Same),
         Rule(AUTHORIZER, ChangesAccess, Same),
         Rule(ALLOW_EVERYONE, ChangesAccess, Same),
         Rule(SUPER_USERS, ChangesAccess, Includes(';')),
@@ -125,6 +129,7 @@ pub fn values(config: &BrokerConfig) -> BTreeMap<String, String> {
             let url = url.filter(|_| config.remote_log_storage_system_enable);
             Some(url.unwrap_or_default().trim_end_matches('/').to_owned())
         }
+        WAREHOUSE_URL => Some(config.get(option)?.trim_end_matches('/').to_owned()),
         AUDIT_RETENTION if config.get("audit.log.topic.enable").as_deref() == Some("false") => None,
         ALLOW_EVERYONE | SUPER_USERS if !has_authorizer => None,
         SUPER_USERS => Some(joined(items(&config.super_users, ';'), ';')),
@@ -176,7 +181,6 @@ pub(super) fn majority(mut values: Vec<&str>) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dohle_base::config::broker::spec;
 
     /// The broker defaults of topic configs that make no broker suspect, by reason.
     const EXEMPT: [(&str, &str); 5] = [
@@ -217,8 +221,12 @@ mod tests {
 
     #[test]
     fn every_compared_option_exists() {
-        for Rule(name, ..) in RULES {
-            assert!(spec(name).is_some(), "{name}");
+        // The options of services are declared in other crates.
+        let reference = include_str!("../../../../../config/dohle.reference.toml");
+        let exists = |name: &str| reference.contains(&format!("#\"{name}"));
+        let compared = RULES.into_iter().map(|rule| rule.0);
+        for name in compared.chain(super::super::missing_lines::NEEDED) {
+            assert!(exists(name), "{name}");
         }
     }
 }

@@ -10,9 +10,10 @@ use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
 use super::earlier_releases;
+use super::missing_lines::{self, Lines};
 use super::options::{
-    self, AUDIT_RETENTION, Demand, Harm, POLICY, RETENTION_BYTES, RETENTION_MS, RULES, Rule, STORE,
-    Values, dynamic, majority,
+    self, AUDIT_RETENTION, CLEANER, Demand, Harm, POLICY, RETENTION_BYTES, RETENTION_MS, RULES,
+    Rule, STORE, Values, dynamic, majority,
 };
 use super::probation::Probation;
 use crate::MetadataDelta;
@@ -21,6 +22,7 @@ use crate::image::{BrokerRegistration, MetadataImage};
 use crate::records::ConfigResourceType;
 use crate::records::services::{OpaqueRecord, ServiceRecord};
 use dohle_base::config::BrokerConfig;
+use dohle_base::config::table_options::WAREHOUSE_URL;
 use dohle_base::types::NodeId;
 
 const POLICIES: [&str; 2] = ["compact", "delete"];
@@ -41,6 +43,9 @@ impl Keeps {
             let lacks = |policy| value.split(',').all(|item| item.trim() != policy);
             return Some(Self(POLICIES.map(|policy| lacks(policy).into())));
         }
+        if option == CLEANER {
+            return Some(Self([(value == "false").into(), 0]));
+        }
         let limit: i64 = value.trim().parse().ok()?;
         Some(Self([if limit < 0 { i64::MAX } else { limit }, 0]))
     }
@@ -52,6 +57,7 @@ impl Keeps {
                 let applied = applied.filter_map(|(policy, keeps)| (keeps == 0).then_some(policy));
                 Vec::from_iter(applied).join(",")
             }
+            [keeps, _] if option == CLEANER => (keeps == 0).to_string(),
             [i64::MAX, _] if [RETENTION_MS, RETENTION_BYTES, AUDIT_RETENTION].contains(&option) => {
                 "-1".to_owned()
             }
@@ -84,12 +90,14 @@ pub struct RetentionOptions {
     /// the other brokers' values are known. Empty until the cluster has a partition.
     #[n(2)]
     ceilings: Values,
-    /// For the store, and each deleting option, that a restart has changed, the value before the last change.
+    /// For the stores, and each deleting option, that a restart has changed, the value before the last change.
     #[n(3)]
     former: Option<Values>,
     /// `process.roles` is unset. It is stored only for a node that was a dedicated controller when it last had that option.
     #[n(4)]
     lacks_roles: Option<bool>,
+    #[n(5)]
+    pub(super) lines: Option<Lines>,
 }
 
 impl ServiceRecord for RetentionOptions {
@@ -107,11 +115,12 @@ impl RetentionOptions {
             ceilings: Values::new(),
             former: None,
             lacks_roles: config.process_roles.is_empty().then_some(true),
+            lines: Some(missing_lines::of(config)),
         }
     }
 
-    pub(super) fn has_store(&self) -> bool {
-        self.values.get(STORE).is_some_and(|url| !url.is_empty())
+    pub(super) fn has_url(&self, option: &str) -> bool {
+        self.values.get(option).is_some_and(|url| !url.is_empty())
     }
 
     pub(super) fn is_former_controller(&self) -> bool {
@@ -164,7 +173,8 @@ impl RetentionOptions {
     fn former_after(&self, previous: &Self) -> Option<Values> {
         let mut former = previous.former.clone().unwrap_or_default();
         for (option, value) in &previous.values {
-            let is_kept = options::deletes(option) || option == STORE;
+            let is_kept =
+                options::deletes(option) || [STORE, WAREHOUSE_URL].contains(&option.as_str());
             if is_kept && self.values.get(option) != Some(value) {
                 former.insert(option.clone(), value.clone());
             }
@@ -172,7 +182,7 @@ impl RetentionOptions {
         (!former.is_empty()).then_some(former)
     }
 
-    fn stored(image: &MetadataImage, id: NodeId) -> Option<Self> {
+    pub(super) fn stored(image: &MetadataImage, id: NodeId) -> Option<Self> {
         image.service_record(&id).ok()?
     }
 

@@ -4,6 +4,7 @@
 
 use minicbor::{Decode, Encode};
 
+use super::options::STORE;
 use super::reachability::MAX_ERROR_CHARS;
 use super::retention::RetentionOptions;
 use crate::command::Command;
@@ -54,7 +55,7 @@ pub fn failure(image: &MetadataImage, id: NodeId) -> Option<String> {
 
 fn has_store(image: &MetadataImage, id: NodeId) -> bool {
     let published = image.service_record::<RetentionOptions>(&id).ok().flatten();
-    published.is_some_and(|own| own.has_store())
+    published.is_some_and(|own| own.has_url(STORE))
 }
 
 pub(super) fn is_awaited(image: &MetadataImage, id: NodeId) -> bool {

@@ -322,6 +322,53 @@ fn restarted_cluster() -> MetadataImage {
 }
 
 #[test]
+fn a_new_broker_must_set_the_options_that_most_others_have_changed() {
+    const AUTH: &str = "listener.name.plaintext.ssl.client.auth";
+    let (rack, timeout) = (("broker.rack", "a"), "transaction.max.timeout.ms");
+    let table: [(Options, Options, &str); 8] = [
+        (&[rack], &[], "broker.rack"),
+        (&[rack], &[("broker.rack", "b")], ""),
+        (&[(timeout, "3600000"), rack], &[rack], timeout),
+        (&[(timeout, "3600000")], &[(timeout, "900000")], ""),
+        (&[(timeout, "900000")], &[], ""),
+        (&[(AUTH, "required")], &[], "ssl.client.auth"),
+        (
+            &[(AUTH, "required")],
+            &[("ssl.client.auth", "required")],
+            "",
+        ),
+        (&[("num.io.threads", "1")], &[], ""),
+    ];
+    for (usual, own, expected) in table {
+        let mut image = cluster(usual);
+        start(&mut image, 3, own);
+        start(&mut image, 4, own);
+        probe(&mut image, &[1], &[]);
+        let expected =
+            (!expected.is_empty()).then(|| Objection::LacksOptions(vec![expected.to_owned()]));
+        assert_eq!(
+            image.objection(NodeId(4)),
+            expected.as_ref(),
+            "{usual:?} {own:?}"
+        );
+        assert_eq!(
+            label(&image, 3),
+            "none",
+            "an established broker is not judged"
+        );
+    }
+}
+
+#[test]
+fn a_broker_compacts_nothing_while_most_others_have_no_cleaner() {
+    for id in [3, 4] {
+        let mut image = settled(3, &[("log.cleaner.enable", "false")]);
+        start(&mut image, id, &[]);
+        assert_eq!(applied(&image, id), ["log.cleaner.enable=false"]);
+    }
+}
+
+#[test]
 fn other_brokers_never_make_an_unchanged_broker_suspect() {
     for line in [
         ("log.retention.hours", "1"),

@@ -107,6 +107,13 @@ impl BuiltIn {
         if let Err(error) = &mut loaded
             && error.kind == ErrorKind::NotFound
         {
+            // The file may be missing only on this broker, and the table must then not be dropped.
+            if let Err(refusal) = self.owner.confirm().await
+                && refusal.kind == ErrorKind::Unavailable
+            {
+                error.message = format!("{error}; {refusal}");
+                return loaded;
+            }
             error.message = format!(
                 "{error}; in a restored or copied cluster, run `dohle tables take-over TOPIC`; otherwise restore the file, or run `dohle tables drop {table}`"
             );

@@ -14,7 +14,7 @@ use tokio::runtime::{Handle, Runtime};
 use tokio::time::{Instant, sleep};
 
 use super::http::Slot;
-use super::{Gate, POLL_INTERVAL, watch};
+use super::{Gate, POLL_INTERVAL, shared_folder, watch};
 use crate::store::Store;
 use dohle_base::config::BrokerConfig;
 use dohle_base::config::broker::absolute;
@@ -63,7 +63,7 @@ pub struct BucketOwnership {
 }
 
 /// Converts the spellings that `services/iceberg/service/warehouse.rs` accepts to that of `dohle_bucket`. Also returns the Azure account, if the location names one.
-fn bucket_url(location: &str) -> (String, Option<String>) {
+pub(super) fn bucket_url(location: &str) -> (String, Option<String>) {
     let Some((scheme, rest)) = location
         .split_once(':')
         .filter(|_| !location.starts_with('/'))
@@ -208,7 +208,7 @@ impl BucketOwnership {
         !matches!(*self.state.lock(), State::NoStore)
     }
 
-    /// Fails unless the cluster owns its store, or has none.
+    /// Fails unless the cluster owns its store, or has none, and the other brokers see a warehouse that is a folder.
     pub async fn permit(&self) -> Result<(), NotPermitted> {
         let Some((store, runtime)) = self.store().map_err(NotPermitted::Unconfirmed)? else {
             return Ok(());
@@ -236,7 +236,13 @@ async fn wait_for_verdict(store: Arc<Store>) -> Result<(), NotPermitted> {
     verdict.map_err(|error| match error.kind {
         ErrorKind::NewerObjects => NotPermitted::ReadOnly(error.message),
         _ => NotPermitted::Unconfirmed(error.message),
-    })
+    })?;
+    match store.gate.as_ref().and_then(|gate| gate.node()) {
+        Some(node) => shared_folder::check(&node, &store)
+            .await
+            .map_err(NotPermitted::Unconfirmed),
+        None => Ok(()),
+    }
 }
 
 #[cfg(test)]
