@@ -320,6 +320,8 @@ impl Trial<'_> {
                 self.hide(self.share(node))?;
                 self.copy_bucket()?;
                 fs::rename(self.cluster.dir.join("earlier"), self.share(node))?;
+                // The other brokers upload newer segments meanwhile.
+                std::thread::sleep(std::time::Duration::from_secs(5));
             }
             WrongStart::EdgeFile => {
                 file.retain(|name, _| !RETENTION_LINES.contains(&name.as_str()));

@@ -55,6 +55,8 @@ pub struct Proof {
     at: Tick,
     /// Several readers have refuted the store. One alone may have the wrong store itself, so its refutation ends when it stops.
     refusal: Option<Refuted>,
+    /// A store that this process has written to before is refuted only while the readers run, because they may be the ones that have changed.
+    has_written: bool,
 }
 
 impl Proof {
@@ -64,13 +66,15 @@ impl Proof {
     }
 
     /// Whether a write needs a new probe first.
-    pub fn is_due(&self, readers: &[Reader], now: Tick) -> bool {
+    pub fn is_due(&mut self, readers: &[Reader], now: Tick) -> bool {
         let is_recent = now < self.at.plus_ms(RECHECK_MS);
         let needs_no_probe = |reader| {
             self.is_settled(reader)
                 .is_some_and(|is_settled| is_settled || is_recent)
         };
-        self.refusal.is_some() || !readers.iter().all(needs_no_probe)
+        let is_due = self.refusal.is_some() || !readers.iter().all(needs_no_probe);
+        self.has_written |= !is_due;
+        is_due
     }
 
     /// `reads` has, for each reader, whether it has found the probe that was written at `written`. With one wrong store among three, only that one fails.
@@ -85,7 +89,7 @@ impl Proof {
         let missed = Vec::from_iter(missed.map(|((id, _), _)| *id));
         if missed.len() * 2 > told {
             let error = Refuted(missed);
-            if error.0.len() > 1 {
+            if error.0.len() > 1 && !self.has_written {
                 self.refusal = Some(error.clone());
             }
             return Err(error);
@@ -165,9 +169,14 @@ mod tests {
     }
 
     #[test]
-    fn a_refutation_by_several_readers_outlasts_them() {
-        for (refuting, lasts) in [("m?", false), ("mm", true)] {
+    fn a_refutation_by_several_readers_outlasts_them_unless_the_broker_has_written_before() {
+        for (earlier, refuting, lasts) in [("f", "m?", false), ("f", "mm", true), ("", "mm", false)]
+        {
             let mut proof = Proof::default();
+            assert_eq!(
+                proof.is_due(&readers_of(earlier), Tick(0)),
+                !earlier.is_empty()
+            );
             let mut ask = |letters| proof.on_reads(&reads(letters), Tick(0), Tick(0));
             assert!(ask(refuting).is_err());
             assert_eq!(ask("").is_err(), lasts);

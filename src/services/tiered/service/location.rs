@@ -7,7 +7,7 @@ use crate::store::Store;
 use dohle_base::config::table_options::WAREHOUSE_URL;
 use dohle_bucket::Bucket;
 use dohle_controller::MetadataImage;
-use dohle_controller::tiers::cluster_directory;
+use dohle_controller::tiers::{TierHead, cluster_directory};
 use dohle_node::Node;
 use dohle_tiered_logic::backup::BackupStore as _;
 use dohle_tiered_logic::{ErrorKind, TierError, location};
@@ -53,22 +53,24 @@ pub(crate) async fn check_not_empty(image: &MetadataImage, store: &Store) -> Res
 
 /// Returns false if the cluster has published no segment.
 pub(crate) async fn confirm(image: &MetadataImage, store: &Store) -> Result<bool, TierError> {
-    location::confirm(store, &published_directories(image)).await
+    let directories = published(image).map(|head| head.directory.clone());
+    let directories = Vec::from_iter(directories.take(location::MAX_DIRECTORIES));
+    location::confirm(store, &directories).await
 }
 
-/// Like `confirm`, and also downloads a list.
-pub(crate) async fn read_list(image: &MetadataImage, store: &Store) -> Result<bool, TierError> {
-    let has_read = location::read_list(store, &published_directories(image)).await?;
-    store.is_confirmed.fetch_or(has_read, Relaxed);
-    Ok(has_read)
+/// Like `confirm`, and also downloads current lists.
+pub(crate) async fn read_lists(image: &MetadataImage, store: &Store) -> Result<bool, TierError> {
+    let has_lists = confirm(image, store).await?;
+    store.is_confirmed.fetch_or(has_lists, Relaxed);
+    location::read_current_lists(store, published(image).collect()).await?;
+    Ok(has_lists)
 }
 
-fn published_directories(image: &MetadataImage) -> Vec<String> {
+fn published(image: &MetadataImage) -> impl Iterator<Item = &TierHead> {
     let published = image.tiers().filter(|(key, head)| {
         !head.is_retired && head.live_list().is_some() && image.topic_by_id(key.0).is_some()
     });
-    let directories = published.map(|(_, head)| head.directory.clone());
-    directories.take(location::MAX_DIRECTORIES).collect()
+    published.map(|(_, head)| &**head)
 }
 
 /// Succeeds without confirming the store while the cluster has published no segment.

@@ -49,7 +49,7 @@ pub(crate) async fn check(node: &Node, store: &Store) -> Result<(), TierError> {
 /// The reason why the other brokers do not read this store. Fails if the probe cannot be written.
 pub(crate) async fn refutation(node: &Node, store: &Store) -> Result<Option<TierError>, TierError> {
     let mut proof = store.sharing.bucket.lock().await;
-    if !is_due(&proof, node, STORE) {
+    if !is_due(&mut proof, node, STORE) {
         return Ok(None);
     }
     let key = sharing::probe_key(&cluster_directory(&node.metadata()), node.id);
@@ -73,7 +73,7 @@ pub(crate) async fn refutation(node: &Node, store: &Store) -> Result<Option<Tier
     }))
 }
 
-pub(crate) fn is_due(proof: &Proof, node: &Node, option: &'static str) -> bool {
+pub(crate) fn is_due(proof: &mut Proof, node: &Node, option: &'static str) -> bool {
     let readers = sharing::readers(&node.metadata(), node.id, option);
     proof.is_due(&readers, monotonic_clock())
 }

@@ -15,14 +15,14 @@ use dohle_controller::vetting::options::STORE;
 use dohle_controller::vetting::store::{self, StoreCheck};
 use dohle_node::Node;
 use dohle_node::peer_requests::{self, PeerHandler, PeerRequest, PeerResponse};
-use dohle_tiered_logic::sharing;
+use dohle_tiered_logic::{ErrorKind, TierError, sharing};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A client with a wrong endpoint retries for much longer.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Asks whether a broker can read a published segment list now.
+/// Asks whether a broker can read the published segment lists now.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FindLists;
 
@@ -31,30 +31,36 @@ impl PeerRequest for FindLists {
     type Response = bool;
 }
 
-/// Runs until the broker has read a list, and that result is stored.
+/// Runs until the result is conclusive, and is stored.
 pub(crate) async fn run(node: Arc<Node>, store: Arc<Store>) {
     let mut warned_at: Option<Instant> = None;
+    let is_reported = || store::failure(&node.metadata(), node.id).is_some();
     loop {
         let (mut result, mut others) = (check_own(&node, &store).await, Vec::new());
-        if result.is_err() && store::failure(&node.metadata(), node.id).is_none() {
+        if result.is_err() && !is_reported() {
             others = ask_others(&node).await;
             if others.contains(&true) {
                 // An outage may have ended meanwhile.
                 result = check_own(&node, &store).await;
             }
         }
-        let others = &others;
         let check = match &result {
             Ok(_) => StoreCheck::Passed,
-            Err(error) => StoreCheck::Failed { error, others },
+            Err(error) => StoreCheck::Failed {
+                error: &error.message,
+                others: &others,
+            },
         };
+        // A list that all brokers miss is damage, which the partition's leader reports.
+        let is_missing = matches!(&result, Err(error) if error.kind == ErrorKind::Missing);
         let command = store::report(&node.metadata(), node.id, check);
         match command {
             Some(command) => drop(node.metadata.submit(command).await),
-            None if result == Ok(true) => return,
+            None if result == Ok(true) || is_missing && !is_reported() => return,
             None => {}
         }
         if let Err(error) = result
+            && !is_missing
             && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
         {
             dohle_base::warn!(url = store.bucket.url(), %error, "object store check failed; this broker uploads no segments until it passes");
@@ -64,18 +70,18 @@ pub(crate) async fn run(node: Arc<Node>, store: Arc<Store>) {
     }
 }
 
-/// Returns false while the cluster has published no list.
-async fn check_own(node: &Node, store: &Store) -> Result<bool, String> {
-    let read = timeout(CHECK_TIMEOUT, location::read_list(&node.metadata(), store)).await;
-    let read =
-        read.map_err(|_| format!("the object store has not responded within {CHECK_TIMEOUT:?}"))?;
-    if !read.map_err(|error| error.to_string())? {
+/// Returns false if the check must be repeated: the cluster has published no list, or this broker may not write its probe yet.
+async fn check_own(node: &Node, store: &Store) -> Result<bool, TierError> {
+    let read = timeout(CHECK_TIMEOUT, location::read_lists(&node.metadata(), store)).await;
+    let message = format!("the object store has not responded within {CHECK_TIMEOUT:?}");
+    if !read.map_err(|_| TierError::new(ErrorKind::Store, message))?? {
         return Ok(false);
     }
-    // An old copy of the store has lists too. A store that rejects the probe can still serve the history.
+    // A copy of the store may have all current lists. A store that rejects the probe can still serve the history.
     match timeout(2 * CHECK_TIMEOUT, crate::sharing::refutation(node, store)).await {
-        Ok(Ok(Some(refutation))) => Err(refutation.to_string()),
-        _ => Ok(true),
+        Ok(Ok(Some(refutation))) => Err(refutation),
+        Ok(Err(error)) => Ok(error.kind != ErrorKind::NotCommitted),
+        Ok(Ok(None)) | Err(_) => Ok(true),
     }
 }
 
@@ -101,7 +107,7 @@ impl PeerHandler for ListFinder {
         let finding = self.0.get().map(|reader| {
             let (store, image) = (Arc::clone(&reader.store), node.metadata());
             let find =
-                async move { timeout(CHECK_TIMEOUT, location::read_list(&image, &store)).await };
+                async move { timeout(CHECK_TIMEOUT, location::read_lists(&image, &store)).await };
             reader.runtime.spawn(find)
         });
         Box::pin(async move {

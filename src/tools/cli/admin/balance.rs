@@ -63,6 +63,9 @@ pub(crate) fn drain(
             false if status.removed.contains(&node) => {
                 format!("node {node} was removed from the cluster, and now accepts replicas again")
             }
+            false if status.lacking_options.contains(&node) => {
+                format!("node {node} lacks options of the other brokers, and now accepts replicas")
+            }
             false => format!("node {node} was not being drained; nothing to cancel"),
         });
         return Ok(());

@@ -5,15 +5,17 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use super::earlier_releases;
+use super::options::items;
 use super::retention::{Electorate, RetentionOptions};
-use super::{earlier_releases, options};
 use crate::image::MetadataImage;
+use crate::records::ConfigResourceType;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::types::NodeId;
 
 /// The prefixes of the options without which a leader or a coordinator serves existing clients or data differently. Options that only tune a broker,
 /// or that have alternatives such as the files of a key store, are omitted.
-pub(super) const NEEDED: [&str; 41] = [
+pub(super) const NEEDED: [&str; 38] = [
     // The spread of replicas across racks.
     "broker.rack",
     // The requests that coordinators and leaders accept.
@@ -46,13 +48,10 @@ pub(super) const NEEDED: [&str; 41] = [
     // Validation and tables.
     "schema.registry.url",
     "schema.registry.basic.auth.user.info",
-    "iceberg.warehouse.url",
     "iceberg.namespace",
     "iceberg.schema.",
     "iceberg.catalog.url",
     "iceberg.catalog.warehouse",
-    "iceberg.catalog.token",
-    "iceberg.catalog.oauth.",
     // The protection of stored data.
     "log.deletion.grace.ms",
     "remote.log.backup.grace.ms",
@@ -85,7 +84,8 @@ pub(super) fn of(config: &BrokerConfig) -> Lines {
             Some((_, _, value)) => Some(value.unwrap_or("secret").to_owned()),
             None => config.get(name),
         };
-        let is_changed = value.unwrap_or_default() != DEFAULTS.get(option).unwrap_or_default();
+        let [value, default] = [value, DEFAULTS.get(option)].map(Option::unwrap_or_default);
+        let is_changed = items(&value, ',') != items(&default, ',');
         *lines.entry(option.to_owned()).or_default() |= is_changed;
     }
     lines
@@ -108,10 +108,11 @@ pub(super) fn find(
             *counts.entry(option).or_default() += usize::from(is_changed);
         }
     }
-    counts.retain(|option, count| {
-        *count * 2 > electorate.ids().count()
-            && !own.contains_key(option)
-            && options::dynamic(image, id, option).is_none()
-    });
+    let stored = ["", &id.to_string()].map(|name| image.configs(ConfigResourceType::Broker, name));
+    for name in stored.into_iter().flat_map(|configs| configs.keys()) {
+        counts.remove(needed(name).unwrap_or_default());
+    }
+    counts
+        .retain(|option, count| *count * 2 > electorate.ids().count() && !own.contains_key(option));
     counts.into_keys().collect()
 }

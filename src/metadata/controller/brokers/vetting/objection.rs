@@ -189,7 +189,7 @@ impl Objection {
                 "check that broker {broker} has the others' remote.log.storage.url, endpoint and credentials, that it can reach the store, and that a shared directory is mounted"
             ),
             Self::LacksOptions(names) => format!(
-                "set {} on broker {broker}, and restart it. If you intend the default, set that explicitly",
+                "set {} on broker {broker}, and restart it. If the difference is intended, run `dohle drain {broker} --cancel` instead",
                 names.join(", ")
             ),
             Self::FormerController => format!(

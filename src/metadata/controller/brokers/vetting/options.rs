@@ -114,6 +114,30 @@ pub(super) fn joined(items: BTreeSet<&str>, separator: char) -> String {
     Vec::from_iter(items).join(&separator.to_string())
 }
 
+/// One spelling of a warehouse's location. The value is published before its service validates it, so anything that could be a secret is removed.
+fn warehouse(location: &str) -> String {
+    let location = location.split(['?', '#']).next().unwrap_or_default();
+    let location = location.trim_end_matches('/');
+    let (scheme, rest) = match location.split_once(':') {
+        _ if location.starts_with('/') => ("file".to_owned(), location),
+        Some((scheme, rest)) => (
+            scheme.to_ascii_lowercase(),
+            rest.trim_start_matches("//localhost/"),
+        ),
+        None => return location.to_owned(),
+    };
+    let rest = rest.trim_start_matches('/');
+    let (user, host) = rest.rsplit_once('@').unwrap_or(("", rest));
+    match scheme.as_str() {
+        "file" => format!("file:///{rest}"),
+        // In Azure, the container precedes the account.
+        "abfs" | "abfss" | "wasb" | "wasbs" if !user.contains(':') => format!("abfss://{rest}"),
+        "s3a" | "s3n" => format!("s3://{host}"),
+        "gcs" => format!("gs://{host}"),
+        _ => format!("{scheme}://{host}"),
+    }
+}
+
 /// The static values, in a form that does not depend on spelling or order. Access options without an effect are omitted.
 pub fn values(config: &BrokerConfig) -> BTreeMap<String, String> {
     let config = config.before_changes();
@@ -129,7 +153,7 @@ pub fn values(config: &BrokerConfig) -> BTreeMap<String, String> {
             let url = url.filter(|_| config.remote_log_storage_system_enable);
             Some(url.unwrap_or_default().trim_end_matches('/').to_owned())
         }
-        WAREHOUSE_URL => Some(config.get(option)?.trim_end_matches('/').to_owned()),
+        WAREHOUSE_URL => Some(warehouse(&config.get(option).unwrap_or_default())),
         AUDIT_RETENTION if config.get("audit.log.topic.enable").as_deref() == Some("false") => None,
         ALLOW_EVERYONE | SUPER_USERS if !has_authorizer => None,
         SUPER_USERS => Some(joined(items(&config.super_users, ';'), ';')),
@@ -217,6 +241,26 @@ mod tests {
             BTreeSet::from_iter(defaults.filter(|name| !is_compared(name))),
             BTreeSet::from_iter(exempt)
         );
+    }
+
+    #[test]
+    fn a_warehouse_is_published_in_one_spelling_and_without_secrets() {
+        for (expected, spellings) in [
+            (
+                "file:///a/b",
+                "/a/b/ file:/a/b FILE:///a/b file://localhost/a/b",
+            ),
+            (
+                "s3://b/p",
+                "s3a://b/p/ s3://key:se/cr@et@b/p s3://b/p?sig=secret",
+            ),
+            ("abfss://c@a.net/p", "wasbs://c@a.net/p#secret"),
+            ("", ""),
+        ] {
+            for spelling in spellings.split(' ') {
+                assert_eq!(warehouse(spelling), expected, "{spelling}");
+            }
+        }
     }
 
     #[test]

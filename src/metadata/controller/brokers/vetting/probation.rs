@@ -5,6 +5,7 @@
 
 use minicbor::{Decode, Encode};
 
+use super::Objection;
 use super::earlier_releases::DescribedOptions;
 use super::reachability::Reachability;
 use super::retention::RetentionOptions;
@@ -59,7 +60,13 @@ pub(crate) fn records(image: &MetadataImage, command: &Command, decided: &[Recor
             };
             let pardoned = Probation { was_removed: false };
             let ids = command.ids.iter().filter(was_removed);
-            ids.map(|id| Probation::to_record(id, Some(&pardoned)))
+            let removed = ids.map(|id| Probation::to_record(id, Some(&pardoned)));
+            // This objection comes last, so the broker has passed the other checks.
+            let lacks_options =
+                |id: &&NodeId| matches!(image.objection(**id), Some(Objection::LacksOptions(_)));
+            let accepted = command.ids.iter().filter(lacks_options);
+            removed
+                .chain(accepted.map(|id| Probation::to_record(id, None)))
                 .collect()
         }
         _ => Vec::new(),

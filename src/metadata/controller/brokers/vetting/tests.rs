@@ -356,6 +356,13 @@ fn a_new_broker_must_set_the_options_that_most_others_have_changed() {
             "none",
             "an established broker is not judged"
         );
+        let cancel = MarkBrokers {
+            ids: vec![NodeId(4)],
+            draining: Some(false),
+            unsettled: None,
+        };
+        run(&mut image, Command::MarkBrokers(cancel));
+        assert_eq!(label(&image, 4), "none");
     }
 }
 

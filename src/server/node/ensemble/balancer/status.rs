@@ -27,6 +27,9 @@ pub struct Status {
     /// The brokers that were unregistered, and get no replicas until their drain is canceled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removed: Vec<i32>,
+    /// The new brokers that lack options of the others. Canceling their drain accepts that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lacking_options: Vec<i32>,
 }
 
 impl Status {
@@ -72,7 +75,11 @@ impl Status {
         leaders.extend(admin_only_brokers(&image).map(|(id, _)| (id.0, 0)));
         let objections = image.lasting_objections();
         let removed = objections.filter(|(_, objection)| **objection == Objection::Removed);
+        let objections = image.lasting_objections();
+        let lacking =
+            objections.filter(|(_, objection)| matches!(objection, Objection::LacksOptions(_)));
         Self {
+            lacking_options: lacking.map(|(id, _)| id.0).collect(),
             spread,
             overview,
             leaders,

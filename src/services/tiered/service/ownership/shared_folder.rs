@@ -1,4 +1,4 @@
-//! Proves that the other brokers see the folder in `iceberg.warehouse.url`, before this broker changes a table. `dohle_tiered_logic::sharing` decides.
+//! Proves that the other brokers see a warehouse that is a folder, before this broker changes a table. `dohle_tiered_logic::sharing` decides.
 //!
 //! An unmounted share has the right path, and accepts writes. A bucket needs no proof, because the same URL names the same bucket.
 
@@ -10,9 +10,9 @@ use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use super::shared::bucket_url;
-use crate::sharing::{ask_readers, is_due};
+use crate::sharing::{ask_readers, is_due, refutation};
 use crate::store::Store;
-use dohle_base::config::table_options::WAREHOUSE_URL;
+use dohle_base::config::table_options::{CATALOG_URL, WAREHOUSE_URL};
 use dohle_host::task::spawn_blocking;
 use dohle_node::Node;
 use dohle_node::peer_requests::{PeerHandler, PeerRequest, PeerResponse};
@@ -40,10 +40,16 @@ fn folder(node: &Node) -> Option<PathBuf> {
 /// Passes if the probe cannot be written, because the table's own write then reports the error.
 pub(super) async fn check(node: &Node, store: &Store) -> Result<(), String> {
     let Some(folder) = folder(node) else {
-        return Ok(());
+        let config = node.config();
+        if config.get(WAREHOUSE_URL).is_some() || config.get(CATALOG_URL).is_some() {
+            return Ok(());
+        }
+        // The default warehouse is in the store of tiered storage.
+        let refutation = refutation(node, store).await.ok().flatten();
+        return refutation.map_or(Ok(()), |error| Err(error.message));
     };
     let mut proof = store.sharing.warehouse.lock().await;
-    if !is_due(&proof, node, WAREHOUSE_URL) {
+    if !is_due(&mut proof, node, WAREHOUSE_URL) {
         return Ok(());
     }
     let request = FindProbe(rand::random());
