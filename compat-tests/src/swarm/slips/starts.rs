@@ -143,7 +143,9 @@ impl WrongStart {
 
     /// Whether the node has no replicas before its start, and must not get any.
     pub fn must_stay_empty(self, procedure: &Procedure) -> bool {
-        let is_new = !procedure.has_run(procedure.steps[0].machine);
+        // The controller of an older release fills every new broker.
+        let is_new =
+            !procedure.has_run(procedure.steps[0].machine) && procedure.release == Release::Current;
         match self {
             Self::MissingLine("process.roles") => true,
             Self::MissingLine(name) => is_new && is_needed(name),
