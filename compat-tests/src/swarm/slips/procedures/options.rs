@@ -5,7 +5,8 @@ use super::recovery::TIERED;
 use super::{Act, Condition, FOUR_NODES, Procedure, THREE_NODES, on};
 
 /// All nodes have the same URL, but `share` is a link in each node's working directory, like a mount point.
-pub const TIERED_ON_SHARE: &str = "remote.log.storage.system.enable=true remote.log.storage.url=file:///proc/self/cwd/share
+pub const TIERED_ON_SHARE: &str =
+    "remote.log.storage.system.enable=true remote.log.storage.url=file:///proc/self/cwd/share
     remote.log.manager.task.interval.ms=500 remote.log.backup.interval.ms=1500";
 const TIER_PLAIN: Act = Run(
     "dohle topics alter plain --config remote.storage.enable=true --config local.retention.ms=1000",
