@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds a new project that depends on this checkout, and runs the Rust examples of docs/library.md and tests/released as its tests.
+# Builds a new project that depends on this checkout, and runs the Rust examples of docs/library.md and tests/library as its tests.
 #
 #   compat-tests/library.sh [--check]     --check compiles without generating code, and runs nothing
 #
@@ -31,11 +31,7 @@ sed 's/dohle::/dohle_embedded::/' src/lib.rs >"$work/embedded-user/src/lib.rs"
 
 # In the workspace, these tests are compiled with the feature `test-hooks`, which users do not have.
 mkdir tests
-cp -r "$dohle/tests/released" tests/
-for crate in anyhow arc-swap axum bytes kafka-protocol metrics-exporter-prometheus minicbor parking_lot rustls serde serde_json tokio uuid x509-parser; do
-    version=$(sed -nE "s/^$crate = [^\"]*\"([^\"]+)\".*/\1/p" "$dohle/Cargo.toml")
-    cargo add --quiet --dev --no-default-features "$crate@$version"
-done
+cp -r "$dohle/tests/library" tests/
 
 # Each project has another provider of rustls, and relies on its being the only one.
 for choice in embedded-user:ring library-user:aws_lc_rs; do

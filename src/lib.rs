@@ -21,16 +21,14 @@
 
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-#[doc(hidden)]
-mod released;
+#[cfg(test)]
+mod references;
 #[cfg(test)]
 mod tidy;
 
 pub use dohle_embedded::{
     Control, Coordinator, Embedded, EmbeddedBuilder, EmbeddedError, Fault, InjectedFault, Record,
 };
-#[doc(hidden)]
-pub use released::*;
 
 /// Runs the examples in the manual as doctests.
 #[cfg(doctest)]

@@ -282,29 +282,6 @@ fn only_tests_enable_test_hooks() {
     report("only dev-dependencies may enable `test-hooks`", broken);
 }
 
-/// The facade names each item that it exports, so a new public item of a crate does not become part of the library.
-#[test]
-fn the_facade_lists_its_items() {
-    let mut broken = Vec::new();
-    for source in sources() {
-        let module = source.module();
-        for (line, text) in source.code_lines() {
-            let exported = text.trim_start().strip_prefix("pub use dohle_");
-            let is_wholesale = module == "released"
-                && exported.is_some_and(|path| !path.contains("::") || path.contains('*'));
-            let is_hidden =
-                text.trim() == "#[doc(hidden)]" && module != "lib" && module != "server/embedded";
-            if is_wholesale || is_hidden {
-                broken.push(format!("src/{}:{line}", source.path.display()));
-            }
-        }
-    }
-    report(
-        "the facade exports items by name, and the crates hide nothing",
-        broken,
-    );
-}
-
 /// An ordinary broker has no code path to a fault hook, so no option or request can enable one.
 #[test]
 fn only_test_clusters_inject_faults() {

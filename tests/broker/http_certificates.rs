@@ -55,7 +55,7 @@ impl Setup {
         );
         let config = dohle_base::config::load(None, &[store]).unwrap();
         let stream = TcpStream::connect(self.broker.http.unwrap()).unwrap();
-        let mut stream = dohle::net::https::dial_to_read(&config, stream).unwrap();
+        let mut stream = dohle_net::https::dial_to_read(&config, stream).unwrap();
         let body = if request == REGISTER {
             r#"{"schema":"\"int\""}"#
         } else {

@@ -10,7 +10,6 @@ pub mod fairness;
 pub mod fallback;
 pub mod internal_topics;
 pub mod kept_log;
-pub mod legacy;
 pub mod logging;
 pub mod memory;
 pub mod metrics;

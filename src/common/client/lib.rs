@@ -46,7 +46,6 @@ pub mod record_filter;
 pub mod record_format;
 pub mod record_json;
 mod records;
-mod released;
 mod share_groups;
 pub mod tls_io;
 mod topics;

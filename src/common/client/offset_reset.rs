@@ -89,7 +89,7 @@ impl Progress {
 }
 
 /// Like [`plan`], but accepts an offset that looks like a timestamp.
-pub async fn plan_unchecked(
+async fn plan_unchecked(
     client: &Client,
     partitions: &BTreeMap<TopicPartition, Option<Progress>>,
     target: Target,

@@ -261,11 +261,6 @@ impl<'a> Producer<'a> {
         }
     }
 
-    /// Applies to batches started after this call.
-    pub fn compress_by(&mut self, compression: Compression) {
-        self.options.compression = compression;
-    }
-
     /// Buffers a record. Returns whether there is enough data for a `flush`.
     pub fn add(&mut self, record: &NewRecord<'_>) -> Result<bool, ClientError> {
         let partition = self.partition_of(record)?;

@@ -29,7 +29,6 @@ pub mod record_batch;
 pub mod record_bytes;
 pub mod record_summary;
 pub mod record_walk;
-mod released;
 pub mod schema;
 pub mod validation_cost;
 pub mod varint;

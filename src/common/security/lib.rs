@@ -25,7 +25,6 @@ pub mod peer_login;
 mod principal;
 pub mod principal_mapping;
 pub mod quota;
-mod released;
 pub mod sasl;
 pub mod scram;
 pub mod scram_client;

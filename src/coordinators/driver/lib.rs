@@ -7,7 +7,6 @@ pub mod group_coordinator;
 pub mod group_lag;
 pub mod internal_topics;
 pub mod producer_id_manager;
-mod released;
 mod share_context;
 pub mod share_coordinator;
 pub mod share_groups;

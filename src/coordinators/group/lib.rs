@@ -24,7 +24,6 @@ mod offset_store;
 mod offsets;
 mod partition;
 pub mod records;
-mod released;
 mod server_assigned;
 mod shard;
 pub mod share;

@@ -219,7 +219,7 @@ fn change(
     if resource.kind == ConfigResourceType::Topic {
         let before = image.configs(resource.kind, &resource.name);
         check_tiering(image, before, &overrides)?;
-        defaults::check_essentials(&resource.name, before, &overrides, schema)?;
+        defaults::check_essentials(&resource.name, before, &overrides)?;
         let unmarked = image
             .topic_id(&resource.name)
             .filter(|_| !has_stored_defaults && *before != overrides);

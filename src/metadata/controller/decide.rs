@@ -96,11 +96,6 @@ pub trait ConfigSchema {
         overrides: &ConfigOverrides,
     ) -> Result<(), ApiError>;
 
-    /// Whether to accept a config that would delete needed records of an internal topic. `problem` describes it.
-    fn accepts_loss(&self, _problem: &str) -> bool {
-        false
-    }
-
     /// Whether values can be appended and subtracted.
     fn is_list(&self, kind: ConfigResourceType, key: &str) -> bool;
 
@@ -142,10 +137,6 @@ impl ConfigSchema for WithObservations<'_> {
         overrides: &ConfigOverrides,
     ) -> Result<(), ApiError> {
         self.0.validate(resource, overrides)
-    }
-
-    fn accepts_loss(&self, problem: &str) -> bool {
-        self.0.accepts_loss(problem)
     }
 
     fn is_list(&self, kind: ConfigResourceType, key: &str) -> bool {

@@ -16,7 +16,6 @@ pub mod links;
 pub mod partitions;
 pub mod records;
 pub mod recovery;
-mod released;
 pub mod security;
 pub mod table_offsets;
 pub mod table_owner;

@@ -122,12 +122,7 @@ pub fn create(
             check_collision(&image, &topic.name)?;
             let (new, created) = create_one(&image, topic, &policy, env)?;
             let own = overrides(topic)?;
-            configs::defaults::check_essentials(
-                &topic.name,
-                &ConfigOverrides::new(),
-                &own,
-                env.schema,
-            )?;
+            configs::defaults::check_essentials(&topic.name, &ConfigOverrides::new(), &own)?;
             replay_on_scratch(&mut image, &new);
             records.extend(new);
             records.extend(configs::defaults::mark_as_chosen(&image, created.id, &own));

@@ -6,7 +6,6 @@ mod cluster;
 pub mod lease;
 pub mod peers;
 mod quorum_wait;
-mod released;
 mod wakeup_relay;
 pub mod zab_link;
 pub mod zab_peer;

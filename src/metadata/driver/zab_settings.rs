@@ -41,17 +41,6 @@ impl ConfigSchema for LiveOptions {
         }
     }
 
-    fn accepts_loss(&self, problem: &str) -> bool {
-        let is_legacy = dohle_host::legacy::is_enabled();
-        if is_legacy {
-            dohle_base::warn!(
-                problem,
-                "accepting an unsafe config because of DOHLE_LEGACY"
-            );
-        }
-        is_legacy
-    }
-
     fn is_list(&self, kind: ConfigResourceType, key: &str) -> bool {
         OptionsTables.is_list(kind, key)
     }

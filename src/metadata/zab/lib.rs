@@ -54,7 +54,6 @@ pub mod peer;
 pub mod ready;
 mod receiver;
 mod reconfig;
-mod released;
 mod requests;
 mod serving;
 pub mod settings;

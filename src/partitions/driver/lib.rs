@@ -18,7 +18,6 @@ pub mod leadership_check;
 pub mod partition;
 pub(crate) mod partition_read;
 pub mod partitions;
-mod released;
 pub mod remote_log;
 pub mod replica_fetcher;
 pub mod replication_quotas;

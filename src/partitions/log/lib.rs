@@ -10,7 +10,6 @@ pub mod fuzz;
 pub mod integrity;
 mod partition;
 mod producers;
-mod released;
 mod segment;
 mod startup;
 #[cfg(any(test, feature = "test-hooks"))]

@@ -23,7 +23,6 @@ pub mod pace;
 pub mod partition_changes;
 pub mod quota;
 pub mod record_age;
-pub mod released;
 pub mod repair;
 pub mod replicas;
 pub mod role;

@@ -8,7 +8,6 @@ mod audit_file;
 #[cfg(feature = "full")]
 pub mod connection_check;
 #[cfg(feature = "full")]
-pub mod released;
 #[cfg(test)]
 #[cfg(feature = "full")]
 mod tests;
@@ -40,10 +39,7 @@ fn create(config: &BrokerConfig) -> Result<ServiceList, BrokerError> {
     #[cfg(feature = "zones")]
     let zones = list.register(dohle_zones::Zones::default());
     #[cfg(feature = "links")]
-    let links = {
-        list.links = dohle_node::links::Links::new(Arc::new(dohle_links::connect));
-        list.register(dohle_links::ClusterLinks::default())
-    };
+    let links = list.register(dohle_links::ClusterLinks::default());
     #[cfg(feature = "registry")]
     let registry = {
         let registry = list.register(dohle_registry::SchemaRegistry::default());
@@ -162,12 +158,4 @@ pub fn examine(config: &BrokerConfig) -> Findings {
             .map(|error| error.to_string()),
     );
     dohle_broker::examine(config, faults)
-}
-
-/// Describes what release 0.4 allowed with these options, and this release does not.
-pub fn upgrade_notes(config: &BrokerConfig) -> Vec<&'static str> {
-    let mut notes = Vec::from_iter(dohle_broker::http_upgrade_note(config));
-    #[cfg(feature = "iceberg")]
-    notes.extend(dohle_iceberg::options::upgrade_note(config));
-    notes
 }

@@ -89,10 +89,6 @@ impl ConfigSchema for AvailableOptions {
         self.schema.validate(resource, overrides)
     }
 
-    fn accepts_loss(&self, problem: &str) -> bool {
-        self.schema.accepts_loss(problem)
-    }
-
     fn is_list(&self, kind: ConfigResourceType, key: &str) -> bool {
         self.schema.is_list(kind, key)
     }

@@ -16,7 +16,6 @@ use dohle_log::OpenError;
 use dohle_metadata_driver::zab_peer::ZabPeerError;
 use dohle_net::http::HttpState;
 use dohle_net::http_access::Access;
-pub use dohle_net::http_access::upgrade_note as http_upgrade_note;
 use dohle_node::Node;
 use dohle_node::hooks::faults::FaultHook;
 use dohle_node::monitoring::readiness::{Phase, Readiness};
@@ -246,7 +245,6 @@ async fn open_and_start(
         listeners: &listeners,
         services: &services,
         absent: assembly.absent,
-        links: added.links,
     };
     let (context, bound) = start_core(&config, &parts, &shown, &shutdown).await?;
     let stop_services = services.start(&context).map_err(BrokerError::Thread)?;

@@ -16,7 +16,6 @@ use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
 use dohle_node::ensemble::{balancer, cluster_events};
 use dohle_node::hooks::Hooks;
-use dohle_node::links::Links;
 use dohle_node::monitoring::{rates, slow_replicas};
 use dohle_node::{follower_probes, peer_clocks, strays};
 use dohle_partition_driver::storage::directory_reports;
@@ -33,6 +32,7 @@ pub struct Assembly {
 }
 
 /// The services of one node. The default has none.
+#[derive(Default)]
 pub struct ServiceList {
     /// These start before the core's tasks, and stop after them.
     pub early: Vec<Arc<dyn Service>>,
@@ -41,8 +41,6 @@ pub struct ServiceList {
     pub metric_sinks: Vec<fn(&BrokerConfig, &HttpState)>,
     /// The routes of the port `Broker::schema_registry`.
     pub registry_routes: Routes,
-    /// The value of the released field `Node::links`.
-    pub links: Links,
 }
 
 impl ServiceList {
@@ -51,20 +49,6 @@ impl ServiceList {
         let service = Arc::new(service);
         self.main.push(service.clone());
         service
-    }
-}
-
-impl Default for ServiceList {
-    fn default() -> Self {
-        Self {
-            early: Vec::new(),
-            main: Vec::new(),
-            metric_sinks: Vec::new(),
-            registry_routes: Routes::default(),
-            links: Links::new(Arc::new(|_| {
-                Err("cluster links are not compiled in".to_owned())
-            })),
-        }
     }
 }
 

@@ -45,7 +45,6 @@ use dohle_metadata_driver::zab_peer::{
 use dohle_metadata_driver::zab_settings;
 use dohle_net::http::HttpState;
 use dohle_net::http_access::NodeUsers;
-use dohle_node::links::Links;
 use dohle_node::monitoring::collectors::NodeCollector;
 use dohle_node::monitoring::readiness::Phase;
 use dohle_node::{CheckListeners, Node, NodeParts};
@@ -65,7 +64,6 @@ pub(crate) struct Parts<'a> {
     pub(crate) listeners: &'a ClientListeners,
     pub(crate) services: &'a Services,
     pub(crate) absent: &'static [Feature],
-    pub(crate) links: Links,
 }
 
 /// Joins the cluster, loads the logs and registers the broker. Afterward, the node and its services follow the metadata.
@@ -281,7 +279,6 @@ fn new_node(
             let checked = security::check_listeners(&secured.load(), new_config);
             checked.map_err(|error| error.to_string())
         }),
-        links: parts.links.clone(),
     });
     node.hooks = Arc::clone(&http.access.hooks);
     node

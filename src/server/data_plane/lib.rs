@@ -10,7 +10,6 @@ mod context;
 pub mod groups;
 mod hooks;
 pub mod records;
-mod released;
 mod response;
 pub mod share_groups;
 pub mod topic_changes;

@@ -50,7 +50,7 @@ use dohle_security::http_login::Shown;
 use dohle_security::oauth::Bearers as _;
 use dohle_security::sasl::check_bearer;
 use dohle_security::{Credential, Operation, Principal, ResourceType, is_same};
-pub use policy::{LoginOptions, remember_users, upgrade_note};
+pub use policy::{LoginOptions, remember_users};
 pub use refused::Refused;
 use users::logins;
 pub use users::{NodeUsers, Users};

@@ -34,10 +34,8 @@ pub fn closed(hooks: &Hooks, actor: impl FnOnce() -> Actor, closed: &Closed) {
             let mechanism = mechanism.or(certificate.map(|_| CERTIFICATE));
             let user = failure.user.as_deref().or(certificate);
             let reason = match &failure.detail {
-                Some(detail) if !dohle_host::legacy::is_enabled() => {
-                    format!("{}: {detail}", failure.why)
-                }
-                _ => failure.why.to_owned(),
+                Some(detail) => format!("{}: {detail}", failure.why),
+                None => failure.why.to_owned(),
             };
             Event::failed_login(actor(), mechanism.unwrap_or("none"), user, &reason)
         }),

@@ -6,13 +6,11 @@ pub mod clients;
 pub mod ensemble;
 pub mod follower_probes;
 pub mod hooks;
-pub mod links;
 pub mod monitoring;
 mod node;
 pub mod peer_clocks;
 pub mod peer_requests;
 pub mod reachability;
-mod released;
 pub mod strays;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod testing;

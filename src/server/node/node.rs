@@ -16,7 +16,6 @@ use crate::clients::client_quotas::ClientQuotas;
 use crate::clients::declared_access::Rejected;
 use crate::clients::denials::Denials;
 use crate::ensemble::balancer_state::Balancing;
-use crate::links::Links;
 use crate::monitoring::rates::Rates;
 use crate::topic_lists::TopicLists;
 use dohle_base::config::broker::refused_change;
@@ -72,7 +71,6 @@ pub struct NodeParts {
     pub log_levels: Arc<LogLevels>,
     pub check_listeners: CheckListeners,
     pub own_keys: OwnKeys,
-    pub links: Links,
 }
 
 /// Checks that the listeners of a changed config can replace the current ones. This reads their keys.
@@ -120,7 +118,6 @@ pub struct Node {
     pub group_lag: GroupLag,
     pub rates: Rates,
     pub(crate) balancing: Balancing,
-    pub links: Links,
     pub own_keys: OwnKeys,
     /// Empty until the startup code assigns the hooks that the HTTP server already uses.
     pub hooks: Arc<crate::hooks::Hooks>,
@@ -148,7 +145,6 @@ impl Node {
             log_levels,
             check_listeners,
             own_keys,
-            links,
         } = parts;
         partitions.supervisor().report_to(metadata.supervisor());
         let options = config.load_full();
@@ -195,7 +191,6 @@ impl Node {
             hooks: Arc::default(),
             is_admin_only: false,
             admin_only_endpoints: Vec::new(),
-            links,
             own_keys,
             metrics,
             log_levels,

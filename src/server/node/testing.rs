@@ -9,7 +9,6 @@
 )]
 
 use crate::hooks::Hooks;
-use crate::links::Links;
 use crate::{CheckListeners, Node, NodeParts};
 use arc_swap::ArcSwap;
 use dohle_base::config::BrokerConfig;
@@ -100,7 +99,6 @@ async fn start(config: BrokerConfig, metrics: Metrics, hooks: Option<Hooks>) -> 
         log_levels: Arc::new(LogLevels::detached("info").unwrap()),
         check_listeners: CheckListeners::new(|_| Ok(())),
         own_keys: OwnKeys::default(),
-        links: Links::new(Arc::new(|_| Err("there is no other cluster".to_owned()))),
     });
     if let Some(hooks) = hooks {
         node.hooks = Arc::new(hooks);

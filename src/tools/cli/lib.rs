@@ -315,9 +315,6 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
             println_line("object store: a test object was written, read, listed and deleted");
         }
     }
-    for note in dohle_assembly::upgrade_notes(&config) {
-        terminal::print_warning(note);
-    }
     let mut notation = config::typed_warnings(&config);
     notation.retain(|warning| warning.kind == config::WarningKind::Notation);
     for warning in &found.warnings {

@@ -158,14 +158,6 @@ pub fn println_line(line: &str) {
     print_text(&format!("{line}\n"));
 }
 
-/// Prints a line that the scripts of `DOHLE_LEGACY` do not expect. With that variable, it goes to standard error.
-pub fn println_added(line: &str) {
-    match dohle_host::legacy::is_enabled() {
-        true => print_error(line),
-        false => println_line(line),
-    }
-}
-
 pub fn print_json(text: &str) {
     write_out(DataOutput::new(Notation::Json), text);
 }

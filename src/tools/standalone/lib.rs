@@ -8,7 +8,6 @@ mod adoption;
 mod history;
 mod partition_count;
 mod producers;
-mod released;
 mod report;
 mod transactions;
 

@@ -441,17 +441,12 @@ fn produce_warns_if_a_compacted_topic_has_another_partitioner() {
 }
 
 #[test]
-fn carriage_returns_split_keyed_records_with_a_warning_except_in_legacy_mode() {
+fn carriage_returns_split_keyed_records_with_a_warning() {
     let user = User::new();
-    for (legacy, values) in [("0", "1|2|"), ("1", "1\rb:2\r|")] {
-        let topic = format!("t{legacy}");
-        text(&user, &format!("topics create {topic} --partitions 1"));
-        let mut produce = user.command(&format!("produce {topic} -K :"));
-        produce.env("DOHLE_LEGACY", legacy);
-        let output = output_with_input(&mut produce, b"a:1\rb:2\r").unwrap();
-        let warns = String::from_utf8_lossy(&output.stderr).contains("(CR) ends a record");
-        assert!(output.status.success(), "{output:?}");
-        assert_eq!(warns, legacy == "0", "{output:?}");
-        assert_eq!(text(&user, &format!("consume {topic} -e -f %s|")), values);
-    }
+    text(&user, "topics create t --partitions 1");
+    let mut produce = user.command("produce t -K :");
+    let output = output_with_input(&mut produce, b"a:1\rb:2\r").unwrap();
+    let warns = String::from_utf8_lossy(&output.stderr).contains("(CR) ends a record");
+    assert!(output.status.success() && warns, "{output:?}");
+    assert_eq!(text(&user, "consume t -e -f %s|"), "1|2|");
 }

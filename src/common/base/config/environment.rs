@@ -17,7 +17,6 @@ use super::{
     image_users, jaas_file, kafka_only, security,
 };
 use crate::cold::ColdSort;
-use crate::legacy;
 
 /// The directory in which the Kafka images expect keys and their password files.
 const SECRETS: &str = "/etc/kafka/secrets";
@@ -141,9 +140,6 @@ pub(super) fn options(
     read: &dyn Fn(&Path) -> Result<String, String>,
 ) -> Result<FromEnvironment, Unreadable> {
     let (mut found, script) = (FromEnvironment::default(), Script { variables, read });
-    let is_legacy = script
-        .get(legacy::VARIABLE)
-        .is_some_and(legacy::is_enabled_by);
     let mut named: Vec<(bool, &str, &str, &str)> = variables
         .iter()
         .filter_map(|(variable, value)| {
@@ -201,9 +197,7 @@ pub(super) fn options(
         );
         if is_inline {
             let literal = value.clone();
-            if !is_legacy {
-                value = escapes::decoded(&option, value);
-            }
+            value = escapes::decoded(&option, value);
             let warning = escapes::warning(&option, &literal, &value);
             found
                 .warnings

@@ -41,16 +41,12 @@ pub(super) fn decoded(option: &str, value: String) -> String {
     }
 }
 
-/// Warns if `value` is not what release 0.3 or Kafka's images make of the variable's `literal` text. The warning does not quote the value, which may be a secret.
+/// Warns if `value` is not what Kafka's images make of the variable's `literal` text. The warning does not quote the value, which may be a secret.
 pub(super) fn warning(option: &str, literal: &str, value: &str) -> Option<&'static str> {
     let mut after_backslashes = value.split('\\').skip(1);
     let is_escape = |rest: &str| rest.starts_with(|c| c != 'u' && ESCAPED.contains(c));
     if value != literal {
-        // A login module is decoded only if release 0.3 would have rejected it.
-        (!option.ends_with(".jaas.config")).then_some(
-            "the backslashes in the environment variable are read as escapes, as in Kafka's images, but release 0.3 kept them. \
-             Write the value without escapes, or set DOHLE_LEGACY=1 to keep them",
-        )
+        None
     } else if value.contains(r"\\") {
         Some(
             "dohle keeps a double backslash in an environment variable, whereas Kafka's images reduce it to one",

@@ -6,7 +6,6 @@ use super::environment::option_of;
 use super::load::{ConfigError, distance};
 use super::value::items;
 use super::{BrokerConfig, ClientAuth, Origin, PAGES, SecurityProtocol};
-use crate::legacy;
 
 const CLIENT_AUTH: &str = "ssl.client.auth";
 
@@ -15,7 +14,7 @@ const RESTRICTING: &str = "allow.everyone.if.no.acl.found authorizer.class.name 
     ensemble.secret.file ensemble.tls.ca.file ensemble.tls.certificate.file ensemble.tls.hosts ensemble.tls.key.file http.listen \
     http.metrics.login.required http.tls http.token listener.security.protocol.map security.inter.broker.protocol ssl.client.auth";
 
-/// `unknown` are the names of the variables that match no option, and `controllers` is `controller.listener.names` in lowercase. `DOHLE_LEGACY` only reports them, as earlier releases do.
+/// `unknown` are the names of the variables that match no option, and `controllers` is `controller.listener.names` in lowercase.
 pub(super) fn faults(
     unknown: &[String],
     variables: &[(String, String)],
@@ -26,9 +25,6 @@ pub(super) fn faults(
         let found = variables.iter().find(|(known, _)| known == name);
         found.map_or("", |(_, value)| value.trim())
     };
-    if legacy::is_enabled_by(value_of(legacy::VARIABLE)) {
-        return Vec::new();
-    }
     let rejected = unknown.iter().filter(|name| {
         let (option, value) = (option_of(name), value_of(name));
         // Clients use this name for a boolean, and the operator has chosen the broker's option.
@@ -287,7 +283,6 @@ mod tests {
             (TLS, "KAFKA_LISTENER_INTERNAL", false),
             (TLS, "KAFKA_ALLOW_PLAINTEXT_LISTENER", false),
             (TLS, "KAFKA_BROKERS", false),
-            ("DOHLE_LEGACY=1", "KAFKA_AUTHORIZER_CLASS", false),
         ] {
             let (_, faults) = load(&format!("{context} {variable}=required"));
             let names = |fault: &ConfigError| fault.key() == variable;

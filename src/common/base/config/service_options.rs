@@ -7,11 +7,11 @@ use std::sync::LazyLock;
 
 pub use inventory::submit;
 
+use super::BrokerConfig;
 use super::core_options::CORE_OPTIONS;
-use super::options::{self, InvalidConfig, OptionSpec, UpdateMode, Valid};
+use super::options::{self, InvalidConfig, OptionSpec};
 pub use super::requirements::{Violation, require};
 pub use super::value::{OptionValue, Refusal, trim};
-use super::{BrokerConfig, ConfigType, Unit};
 use crate::cold::ColdSort;
 
 /// Declares a service's broker options. Generates a struct with a typed field for each option, whose `of` reads the values from a
@@ -112,8 +112,16 @@ static SERVICES: LazyLock<Vec<&ServiceOptions>> = LazyLock::new(|| {
 });
 
 static SPECS: LazyLock<Vec<OptionSpec>> = LazyLock::new(|| {
-    let mut specs = vec![BLANK; count(&SERVICES)];
-    merge(&SERVICES, &mut specs);
+    let mut specs = Vec::new();
+    for spec in CORE_OPTIONS {
+        place(spec, &mut specs);
+    }
+    let rows = SERVICES.iter().flat_map(|service| service.rows);
+    assert_eq!(
+        specs.len(),
+        CORE_OPTIONS.len() + rows.count(),
+        "a service's options follow an option that does not exist"
+    );
     specs
 });
 
@@ -132,65 +140,11 @@ pub(super) fn check(config: &BrokerConfig) -> Result<(), Violation> {
     requirements.try_for_each(|requirement| requirement(config))
 }
 
-const BLANK: OptionSpec = OptionSpec {
-    name: "",
-    config_type: ConfigType::Unknown,
-    default: "",
-    valid: Valid::Any,
-    unit: Unit::None,
-    update: UpdateMode::ReadOnly,
-    synonyms: &[],
-    doc: "",
-};
-
-/// The number of options of the core and of `services`.
-pub const fn count(mut services: &[&ServiceOptions]) -> usize {
-    let mut count = CORE_OPTIONS.len();
-    while let [service, rest @ ..] = services {
-        count += service.rows.len();
-        services = rest;
+/// Appends `spec` and the rows that follow it.
+fn place(spec: &OptionSpec, specs: &mut Vec<OptionSpec>) {
+    specs.push(*spec);
+    let rows = SERVICES.iter().flat_map(|service| service.rows);
+    for row in rows.filter(|row| row.after == spec.name) {
+        place(&row.spec, specs);
     }
-    count
-}
-
-/// Like `broker_options`, but a constant, as release 0.1 requires. `N` must be `count(services)`.
-pub const fn merged<const N: usize>(services: &[&ServiceOptions]) -> [OptionSpec; N] {
-    let mut specs = [BLANK; N];
-    merge(services, &mut specs);
-    specs
-}
-
-const fn merge(services: &[&ServiceOptions], mut free: &mut [OptionSpec]) {
-    let mut core = CORE_OPTIONS;
-    while let [spec, rest @ ..] = core {
-        free = place(spec, services, free);
-        core = rest;
-    }
-    assert!(
-        free.is_empty(),
-        "a service's options follow an option that does not exist"
-    );
-}
-
-/// Writes `spec` and the rows that follow it to the start of `free`, and returns the remainder.
-const fn place<'a>(
-    spec: &OptionSpec,
-    services: &[&ServiceOptions],
-    free: &'a mut [OptionSpec],
-) -> &'a mut [OptionSpec] {
-    let (slot, mut free) = free.split_at_mut(1);
-    slot.copy_from_slice(std::slice::from_ref(spec));
-    let mut remaining = services;
-    while let [service, rest @ ..] = remaining {
-        let mut rows = service.rows;
-        while let [row, rest @ ..] = rows {
-            // Unlike `==`, this comparison is available in a constant.
-            if row.after.eq_ignore_ascii_case(spec.name) {
-                free = place(&row.spec, services, free);
-            }
-            rows = rest;
-        }
-        remaining = rest;
-    }
-    free
 }

@@ -3,7 +3,7 @@
 //! A service adds its samples to each scrape itself. The declarations are collected only for the reference, when the program is loaded.
 
 use super::MetricSpec;
-use super::table::{BUILD_INFO, CORE_METRICS};
+use super::table::CORE_METRICS;
 use crate::cold::ColdSort;
 
 /// Declares a service's counters and gauges. Generates a constant for each row of a [`metric_table!`](crate::metric_table), and `METRICS`.
@@ -42,47 +42,11 @@ pub fn all() -> Vec<MetricSpec> {
             service.specs.first().map(|spec| spec.name),
         )
     });
-    let mut specs = vec![BUILD_INFO; count(&services)];
-    merge(&services, &mut specs);
-    specs
-}
-
-/// The number of metrics of the core and of `services`.
-pub const fn count(mut services: &[&ServiceMetrics]) -> usize {
-    let mut count = CORE_METRICS.len();
-    while let [service, rest @ ..] = services {
-        count += service.specs.len();
-        services = rest;
+    let mut specs = Vec::new();
+    for spec in CORE_METRICS {
+        specs.push(*spec);
+        let following = services.iter().filter(|service| service.after == spec.name);
+        specs.extend(following.flat_map(|service| service.specs));
     }
-    count
-}
-
-/// Like `all`, but a constant, as release 0.1 requires. `N` must be `count(services)`.
-pub const fn merged<const N: usize>(services: &[&ServiceMetrics]) -> [MetricSpec; N] {
-    let mut specs = [BUILD_INFO; N];
-    merge(services, &mut specs);
     specs
-}
-
-const fn merge(services: &[&ServiceMetrics], mut free: &mut [MetricSpec]) {
-    let mut core = CORE_METRICS;
-    while let [spec, rest @ ..] = core {
-        free = place(std::slice::from_ref(spec), free);
-        let mut remaining = services;
-        while let [service, rest @ ..] = remaining {
-            // Unlike `==`, this comparison is available in a constant.
-            if service.after.eq_ignore_ascii_case(spec.name) {
-                free = place(service.specs, free);
-            }
-            remaining = rest;
-        }
-        core = rest;
-    }
-}
-
-/// Writes `specs` to the start of `free`, and returns the remainder.
-const fn place<'a>(specs: &[MetricSpec], free: &'a mut [MetricSpec]) -> &'a mut [MetricSpec] {
-    let (slots, free) = free.split_at_mut(specs.len());
-    slots.copy_from_slice(specs);
-    free
 }

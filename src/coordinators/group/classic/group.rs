@@ -185,10 +185,6 @@ impl ClassicGroup {
         self.static_members.get(group_instance_id)
     }
 
-    pub fn static_count(&self) -> usize {
-        self.static_members.len()
-    }
-
     pub fn uses_consumer_protocol(&self) -> bool {
         self.protocol_type.as_deref() == Some(consumer_protocol::PROTOCOL_TYPE)
     }

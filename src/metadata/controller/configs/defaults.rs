@@ -10,7 +10,6 @@ use minicbor::{Decode, Encode};
 
 use super::{Change, MIN_INSYNC_REPLICAS};
 use crate::command::{AlterConfigOp, ApiError, Command, OpType};
-use crate::decide::ConfigSchema;
 use crate::image::MetadataImage;
 use crate::image::topic_image::TopicImage;
 use crate::records::ConfigResourceType::{Group, Topic};
@@ -183,7 +182,6 @@ pub(crate) fn check_essentials(
     topic: &str,
     before: &ConfigOverrides,
     after: &ConfigOverrides,
-    schema: &dyn ConfigSchema,
 ) -> Result<(), ApiError> {
     let Some(internal) = internal_topics::find(topic).filter(|topic| topic.is_managed(after))
     else {
@@ -198,9 +196,7 @@ pub(crate) fn check_essentials(
             let problem = format!(
                 "{key}={value} would delete records of the internal topic {topic} that the cluster still needs. Use {key}={essential}."
             );
-            if !schema.accepts_loss(&problem) {
-                return Err(ApiError::new(ErrorCode::InvalidConfig, problem));
-            }
+            return Err(ApiError::new(ErrorCode::InvalidConfig, problem));
         }
     }
     Ok(())

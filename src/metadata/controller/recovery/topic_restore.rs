@@ -243,7 +243,7 @@ fn create(
     };
     let (mut created, _) = topics::create_one(&image, &topic, &policy, &mut env)?;
     let (own, none) = (topics::overrides(&topic)?, Default::default());
-    configs::defaults::check_essentials(name, &none, &own, env.schema)?;
+    configs::defaults::check_essentials(name, &none, &own)?;
     for record in &mut created {
         if let Record::Partition(placed) = record
             && let Some(holders) = holders.get(&placed.partition)

@@ -63,26 +63,6 @@ pub fn remember_users(config: &BrokerConfig) -> io::Result<()> {
     }
 }
 
-/// Describes the requests that release 0.4 accepted with these options, and that now need credentials.
-pub fn upgrade_note(config: &BrokerConfig) -> Option<&'static str> {
-    let policy = of(config);
-    if config.http_listen.is_empty() || is_guarded(config) {
-        None
-    } else if policy.has_users {
-        (!policy.has_token).then_some(
-            "http.listen: since release 0.5, drains, rebalancing and log levels require a login, because a Kafka listener does. \
-             Run those commands as the owner of the data directory, or with the login of a user, or set http.token",
-        )
-    } else if policy.has_token {
-        policy.has_password.then_some("console.password: since release 0.5, reading /tables, /bucket and /logs needs this password or http.token")
-    } else {
-        policy.has_password.then_some(
-            "console.password: since release 0.5, it also protects drains, rebalancing, log levels, cluster links, /tables, /bucket, /logs, \
-             and deleting or configuring schemas. Scripts must send it as the password of the user admin",
-        )
-    }
-}
-
 /// Whether a login decides what a Kafka client may do, and the HTTP listener has no barrier of its own.
 fn is_guarded(config: &BrokerConfig) -> bool {
     let requires_certificate = config.http_tls && needs_certificate(config, PAGES);

@@ -42,10 +42,7 @@ impl Trail {
     }
 
     pub fn take(&self) -> Changes {
-        let mut changes = std::mem::take(&mut *self.0.lock());
-        // An uncertain request gets an event even if it changed nothing.
-        changes.is_uncertain |= dohle_host::legacy::is_enabled();
-        changes
+        std::mem::take(&mut *self.0.lock())
     }
 }
 

@@ -28,10 +28,7 @@ const FORMULA_PREFIXES: [char; 8] = [
 /// Escapes one cell. A spreadsheet that splits at semicolons or tabs ignores the quotes in a comma-separated file. A cell can then start after any
 /// semicolon, tab or line break, so formulas at those positions are escaped with an apostrophe too.
 fn cell(text: &str) -> String {
-    if text.starts_with('-')
-        && text.parse::<serde_json::Number>().is_ok()
-        && !dohle_host::legacy::is_enabled()
-    {
+    if text.starts_with('-') && text.parse::<serde_json::Number>().is_ok() {
         return format!("\"{text}\"");
     }
     let mut guarded = String::with_capacity(text.len());

@@ -58,19 +58,6 @@ const DEPENDENCIES: [(&str, &str); 6] = [
 /// The limit in Google's documentation, which Google raises on request.
 const BIGLAKE_METADATA_BYTES: usize = 1_000_000;
 
-/// Describes the records that release 0.4 decoded with these options, and this release does not.
-pub fn upgrade_note(config: &BrokerConfig) -> Option<&'static str> {
-    let options = TablesOptions::of(config);
-    let has_tables = config.remote_log_storage_system_enable
-        || options.iceberg_warehouse_url.is_some()
-        || options.iceberg_catalog_url.is_some();
-    let has_acls = dohle_security::authorizer::configured(config).is_on();
-    (has_tables && has_acls && options.iceberg_schema_subjects.is_empty()).then_some(
-        "iceberg.schema.subjects: since release 0.5, a table decodes the schema of another subject than TOPIC-key or TOPIC-value only if all producers or \
-         all consumers of its topic may describe it. Otherwise the table waits. List such subjects in this option",
-    )
-}
-
 /// The catalog's limit on the size of a table's metadata file.
 pub(crate) fn max_metadata_bytes(config: &BrokerConfig) -> Option<usize> {
     let options = TablesOptions::of(config);

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use dohle_base::config;
 use dohle_client::{Client, ClientOptions, servers};
+use dohle_controller::image::MetadataImage;
 use dohle_controller::links::Link;
 use dohle_host::log_limit::Repeated;
 use dohle_tls::{reload, server_certificates};
@@ -46,6 +47,15 @@ pub fn connect(link: &Link) -> Result<Client, String> {
         false => None,
     };
     Ok(Client::new(options, tls))
+}
+
+/// Like `connect`, but the client refuses to connect to this cluster.
+pub(crate) fn connect_apart(image: &MetadataImage, link: &Link) -> Result<Client, String> {
+    let own = image.brokers().map(|broker| {
+        let endpoints = broker.endpoints.iter();
+        endpoints.map(|at| (at.host.clone(), at.port)).collect()
+    });
+    Ok(connect(link)?.apart_from(image.cluster_id(), own.collect()))
 }
 
 /// The error is only for the log. Until a file has named the cluster, the user must learn nothing about it, not even whether it exists.

@@ -75,7 +75,6 @@ use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
 use dohle_node::Node;
 use dohle_node::hooks::Hooks;
-use dohle_node::links::Links;
 use dohle_service::{Context, Service, Stop};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -88,24 +87,12 @@ const MOST_NOTES: usize = 20;
 const MAX_COMMANDS_IN_FLIGHT: usize = 200;
 
 /// The cluster links service. Its clones share their state.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct ClusterLinks {
-    sources: Links,
     state: Arc<LinkState>,
 }
 
-impl Default for ClusterLinks {
-    fn default() -> Self {
-        Self::new(Links::new(Arc::new(connect)))
-    }
-}
-
 impl ClusterLinks {
-    pub fn new(sources: Links) -> Self {
-        let state = Arc::default();
-        Self { sources, state }
-    }
-
     /// The status of all links, sorted by name.
     pub async fn status(&self, node: &Node) -> Vec<status::LinkStatus> {
         status::of(self, node).await
@@ -121,9 +108,13 @@ impl ClusterLinks {
         access::of(self, node, link, applies).await
     }
 
-    /// Fails if the link points to this cluster.
+    /// Fails if the link points to this cluster. An unreachable source is accepted, because a link may be created before its source starts.
     pub async fn check_source(&self, image: &MetadataImage, link: &Link) -> Result<(), String> {
-        self.sources.check_source(image, link).await
+        let client = client::connect_apart(image, link)?;
+        match client.metadata(Some(&[]), false).await {
+            Err(ClientError::Other(reason)) => Err(reason),
+            _ => Ok(()),
+        }
     }
 
     /// Fails if the promotion would leave records or offsets behind.
@@ -144,7 +135,7 @@ impl ClusterLinks {
         {
             return Ok(Arc::clone(client));
         }
-        let client = Arc::new(self.sources.new_client(image, link)?);
+        let client = Arc::new(client::connect_apart(image, link)?);
         clients.insert(link.name.clone(), (link.clone(), Arc::clone(&client)));
         Ok(client)
     }

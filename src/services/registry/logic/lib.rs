@@ -36,7 +36,7 @@ pub use query::{Visible, answer};
 pub use record::Record;
 pub use register::existing_registration;
 pub use request::{Change, Query, Request};
-pub use route::{Effect, ROOTS, route, route_legacy};
+pub use route::{Effect, ROOTS, route};
 pub use rules::has_encryption_rule;
 pub use state::State;
 

@@ -53,7 +53,6 @@ struct Http<'a> {
     context: Option<String>,
     parameters: Vec<(String, String)>,
     body: &'a [u8],
-    is_legacy: bool,
 }
 
 /// The most that a request can do.
@@ -115,21 +114,6 @@ fn without_context<'a>(segments: &'a [&'a str]) -> (Option<&'a str>, &'a [&'a st
 
 /// `path` and `query` are still percent-encoded.
 pub fn route(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Request, Error> {
-    parse(method, path, query, body, false)
-}
-
-/// Like [`route`], for `DOHLE_LEGACY`: ignores unsupported fields and parameters and null settings, and takes `limit=0` literally.
-pub fn route_legacy(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Request, Error> {
-    parse(method, path, query, body, true)
-}
-
-fn parse(
-    method: &str,
-    path: &str,
-    query: &str,
-    body: &[u8],
-    is_legacy: bool,
-) -> Result<Request, Error> {
     let segments = segments_of(path);
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
     let (context, segments) = without_context(&segments);
@@ -148,7 +132,6 @@ fn parse(
         context,
         parameters: parameters.collect(),
         body,
-        is_legacy,
     };
     match segments {
         ["subjects"] => http.get(Target::Subjects {
@@ -295,11 +278,6 @@ impl Http<'_> {
         match self.method {
             "PUT" => {
                 let mut body: Map<String, Value> = self.json()?;
-                if self.is_legacy {
-                    body.retain(|name, value| {
-                        !value.is_null() && check_setting(&scope, name, value).is_ok()
-                    });
-                }
                 // Without any setting, the request would succeed and do nothing, so its fields are not harmless.
                 if body.keys().any(|name| resembles_setting(name)) {
                     body.retain(|name, _| resembles_setting(name));
@@ -325,7 +303,7 @@ impl Http<'_> {
                 let mode = choice(body.remove("mode"), invalid.clone())?.ok_or(invalid)?;
                 // `force` is a query parameter. Other fields are harmless.
                 let force = self.flag("force");
-                if body.get("force") == Some(&Value::Bool(true)) && !force && !self.is_legacy {
+                if body.get("force") == Some(&Value::Bool(true)) && !force {
                     return Err(Error::unsupported("field", "force"));
                 }
                 Ok(Request::Write(Change::SetMode { scope, mode, force }))
@@ -356,7 +334,6 @@ impl Http<'_> {
         if let Some(name) = UNSUPPORTED_PARAMETERS
             .iter()
             .find(|name| self.value(name).is_some())
-            && !self.is_legacy
         {
             return Err(Error::unsupported("parameter", name));
         }
@@ -370,7 +347,7 @@ impl Http<'_> {
             deleted: self.flag("deleted") || self.flag("deletedOnly"),
             deleted_only: self.flag("deletedOnly"),
             offset: number("offset").unwrap_or(0),
-            limit: number("limit").filter(|limit| *limit > 0 || self.is_legacy),
+            limit: number("limit").filter(|limit| *limit > 0),
             qualifies_references: self.value("referenceFormat") == Some("qualified"),
             format: self.value("format").map(str::to_owned),
         };
@@ -386,7 +363,6 @@ impl Http<'_> {
         if let Some(name) = UNSUPPORTED_FIELDS
             .iter()
             .find(|name| fields.get(**name).is_some_and(|value| is_set(value)))
-            && !self.is_legacy
         {
             return Err(Error::unsupported("field", name));
         }

@@ -21,7 +21,6 @@ use crate::peer::RETRY_TIMEOUT;
 use crate::replica::Snapshot;
 use crate::{Registry, blocking, memory, owner, starting};
 use dohle_audit_events::Via;
-use dohle_host::legacy;
 use dohle_net::http::{HttpState, is_registry_client};
 use dohle_net::http_access::Refused;
 use dohle_net::http_audit;
@@ -31,7 +30,7 @@ use dohle_net::http_routes::{Classify, Declaration, Routes};
 use dohle_node::Node;
 use dohle_registry_logic::{
     Change, Effect, Environment, Error, Origin, ROOTS, Request, answer, decide,
-    existing_registration, route, route_legacy,
+    existing_registration, route,
 };
 
 const MAX_BODY_BYTES: usize = 4 << 20;
@@ -204,12 +203,7 @@ async fn dispatch(
         true => (None, Vec::new()),
         false => read_body(&registry.limits.requests, body).await?,
     };
-    let parse = if legacy::is_enabled() {
-        route_legacy
-    } else {
-        route
-    };
-    let request = parse(
+    let request = route(
         parts.method.as_str(),
         parts.uri.path(),
         parts.uri.query().unwrap_or_default(),
@@ -286,7 +280,7 @@ pub(crate) async fn execute(
         )
         .await
     {
-        omit_audit_event();
+        http_audit::declare_no_change();
         return Ok(response);
     }
     let snapshot = match current {
@@ -296,7 +290,7 @@ pub(crate) async fn execute(
     let exists = snapshot.topic_id.is_some();
     match serve_locally(registry, snapshot, rights, request).await? {
         Local::Served(response) => {
-            omit_audit_event();
+            http_audit::declare_no_change();
             Ok(response)
         }
         Local::Forward(change) => {
@@ -305,13 +299,6 @@ pub(crate) async fn execute(
             }
             crate::audit::write(registry, node, &change).await
         }
-    }
-}
-
-/// A request that is served locally, such as the registration of an existing schema, changes nothing.
-fn omit_audit_event() {
-    if !legacy::is_enabled() {
-        http_audit::declare_no_change();
     }
 }
 

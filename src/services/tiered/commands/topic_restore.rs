@@ -13,10 +13,9 @@ use dohle_command::terminal::{
     eprint_text, is_confirmed, plain, print_json, print_warning, println_line, stderr_is_terminal,
 };
 use dohle_explain::{bytes, span};
-use dohle_host::legacy;
 use dohle_tiered::topic_restore::api::{
-    ALL_BY_DEFAULT, PURGE_NOTE, Preview, Refusal, Reply, Request, STALE_BACKUP, State, Status,
-    Wanted, parse_deleted_since,
+    PURGE_NOTE, Preview, Refusal, Reply, Request, STALE_BACKUP, State, Status, Wanted,
+    parse_deleted_since,
 };
 use serde_json::json;
 
@@ -141,9 +140,7 @@ pub async fn restore(client: &Client, args: RestoreArgs) -> Result<(), Failure> 
         configs: configs.collect::<Result<_, _>>()?,
         replace: args.replace || args.merge,
         merge: args.merge,
-        deleted_since: args
-            .deleted_since
-            .or(legacy::is_enabled().then_some(ALL_BY_DEFAULT)),
+        deleted_since: args.deleted_since,
         discard_records: args.discard_records,
         skip_missing: args.skip_missing,
     };

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dohle_base::config::BrokerConfig;
 use dohle_command::admin_http;
 use dohle_command::terminal::output::{short_size, table};
-use dohle_command::terminal::{print_text, println_added, println_line};
+use dohle_command::terminal::{print_text, println_line};
 use dohle_controller::balance::overview::Overview;
 use dohle_metadata_driver::zab_peer::balance_status::{BrokerShare, Named, Spread};
 use dohle_node::ensemble::balancer::Status;
@@ -34,16 +34,13 @@ pub(crate) fn balance(
     }
     let status = fetch(config)?;
     print_text(&text(&status.spread, &status.leaders));
-    if !dohle_host::legacy::is_enabled() {
-        print_text(&overview_text(&status.overview));
-    }
+    print_text(&overview_text(&status.overview));
     Ok(())
 }
 
 /// Drains a broker, and returns when it has no replicas. The drain continues if the command is interrupted.
 ///
-/// The node rejects a drain that cannot finish. The polling loop still checks for a blocked drain, because a drain can become blocked later, and
-/// nodes of earlier releases accept every drain.
+/// The node rejects a drain that cannot finish. The polling loop still checks for a blocked drain, because a drain can become blocked later.
 pub(crate) fn drain(
     config: &BrokerConfig,
     node: i32,
@@ -80,7 +77,7 @@ pub(crate) fn drain(
             ..
         } = fetch(config)?;
         if overview.replicas_without_space > 0 && !std::mem::replace(&mut has_warned, true) {
-            println_added(
+            println_line(
                 "the drain is waiting for disk space; free some on the other brokers, or add a broker",
             );
         }

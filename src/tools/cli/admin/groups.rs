@@ -14,7 +14,6 @@ use dohle_command::admin::groups::owners;
 use dohle_command::connect::{Cluster, Failure, fail_if_any};
 use dohle_command::terminal::output::{OutputArgs, Rows};
 use dohle_command::terminal::{plain, print_text, println_line};
-use dohle_host::legacy;
 use regex::Regex;
 use serde_json::{Value, json};
 
@@ -46,7 +45,7 @@ enum Action {
         /// The group id
         group: String,
         /// The new position: start, end, an offset, -N (the last N records of each partition), +N or current-N (a shift), a duration ago (15m), a time (9:00, 2026-12-23T06:15), or @MILLISECONDS
-        #[arg(long, value_name = "WHERE", allow_hyphen_values = true, value_parser = parse_target)]
+        #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
         to: Target,
         /// Reset only this topic. May be repeated [default: all partitions with committed offsets]
         #[arg(long, short = 't')]
@@ -211,13 +210,6 @@ fn rows(group: &Group, lags: &PartitionLags) -> Rows {
     rows
 }
 
-fn parse_target(text: &str) -> Result<Target, String> {
-    match text.parse() {
-        Ok(moment) if legacy::is_enabled() => Ok(Target::At(moment)),
-        _ => text.parse(),
-    }
-}
-
 struct ResetScope {
     topics: Vec<String>,
     partitions: Vec<i32>,
@@ -286,10 +278,7 @@ async fn reset(
             (partition, progress)
         })
         .collect_map();
-    let plan = match legacy::is_enabled() {
-        true => offset_reset::plan_unchecked(client, &partitions, what.to).await?,
-        false => offset_reset::plan(client, &partitions, what.to).await?,
-    };
+    let plan = offset_reset::plan(client, &partitions, what.to).await?;
     let wanted: Offsets = plan
         .iter()
         .map(|row| (row.partition.clone(), row.new))
@@ -333,9 +322,6 @@ fn print_plan(name: &str, plan: &[offset_reset::Row], output: OutputArgs) {
             json!(replayed),
             json!(skipped),
         ]);
-    }
-    if legacy::is_enabled() && !output.json {
-        rows.truncate_columns(5);
     }
     rows.print(output);
 }

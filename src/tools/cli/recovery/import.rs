@@ -70,7 +70,7 @@ pub(crate) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String>
         dirs.join(", ")
     ));
     advise();
-    dohle_command::terminal::println_added(crate::storage::retention::NEXT_STEP);
+    dohle_command::terminal::println_line(crate::storage::retention::NEXT_STEP);
     Ok(())
 }
 

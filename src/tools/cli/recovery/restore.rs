@@ -236,8 +236,5 @@ fn print_result(plan: &RestorePlan, restored: &Restored, args: &RestoreArgs) {
     };
     print_notes(&[ownership, COMPLETE.to_owned()], args.output);
     let hold = crate::storage::retention::NEXT_STEP;
-    match dohle_host::legacy::is_enabled() {
-        true => dohle_command::terminal::print_error(hold),
-        false => print_notes(&[hold.to_owned()], args.output),
-    }
+    print_notes(&[hold.to_owned()], args.output);
 }

@@ -16,7 +16,6 @@ use dohle_command::NodeArgs;
 use dohle_command::connect::{Cluster, Failure, fail_if_any};
 use dohle_command::terminal::is_attended;
 use dohle_command::terminal::output::{OutputArgs, Rows};
-use dohle_host::legacy;
 use serde_json::json;
 
 use crate::storage::{log_adopt, log_damage};
@@ -134,11 +133,9 @@ pub fn run(log: Log, cluster: &Cluster) -> Result<(), String> {
             yes,
             output,
         } => {
-            let from = match before.for_change() {
-                Ok(checked) => checked,
-                Err(_) if legacy::is_enabled() => before,
-                Err(error) => return Err(format!("--before: {error}")),
-            };
+            let from = before
+                .for_change()
+                .map_err(|error| format!("--before: {error}"))?;
             let range = Range {
                 from,
                 to: Some(Moment::End),
@@ -147,7 +144,7 @@ pub fn run(log: Log, cluster: &Cluster) -> Result<(), String> {
             };
             let consent = match before {
                 _ if dry_run => Consent::DryRun,
-                _ if yes || legacy::is_enabled() => Consent::Given,
+                _ if yes => Consent::Given,
                 _ if is_attended() => Consent::Prompt,
                 Moment::Time(ms) if ms > before_now(0) + CLOCK_SKEW_MS => Consent::UnlessAll,
                 _ => Consent::Given,
@@ -252,9 +249,7 @@ pub async fn truncate(
     if yes {
         return trim(client, topic, &range, Consent::Given, output).await;
     }
-    if !legacy::is_enabled() {
-        reject_compact_only(client, topic).await?;
-    }
+    reject_compact_only(client, topic).await?;
     let mut rows = Rows::new(&["topic", "partition", "start", "end"]);
     for (partition, position) in client.positions(&[topic], &range).await? {
         rows.push(vec![

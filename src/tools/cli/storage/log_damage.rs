@@ -266,7 +266,6 @@ fn verify_files(
     if report.partitions == 0 && report.found.is_empty() && report.errors.is_empty() {
         return Err(match scope.topic {
             Some(_) => format!("log.dirs has no replica of {scope}"),
-            None if dohle_host::legacy::is_enabled() => return Ok(report),
             None => "log.dirs has no partitions, so nothing was verified: check log.dirs, and that the disks are mounted".to_owned(),
         });
     }

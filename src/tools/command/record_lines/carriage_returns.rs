@@ -47,7 +47,7 @@ impl LineFormat {
     /// Splits a complete input that has no line feed.
     pub(super) fn split(&self, input: Vec<u8>) -> Result<Vec<Vec<u8>>, String> {
         let is_keyed = matches!(self, Self::Keyed(_));
-        if !self.has_cr_lines(&input) || is_keyed && dohle_host::legacy::is_enabled() {
+        if !self.has_cr_lines(&input) {
             return Ok(vec![input]);
         }
         let text = match (input.strip_suffix(b"\r"), self) {

@@ -294,9 +294,9 @@ fn backslashes_that_another_release_or_image_reads_differently_are_reported() {
         crate::config::warnings(&config)
     };
     for (variable, value, expected) in [
-        (USERS, r"User:CORP\\hush", Some("release 0.3 kept")),
-        (USERS, r"User:CORP\\\\hush", Some("release 0.3 kept")),
-        ("KAFKA_LOG_DIRS", r"/hush\ b", Some("release 0.3 kept")),
+        (USERS, r"User:CORP\\hush", None),
+        (USERS, r"User:CORP\\\\hush", None),
+        ("KAFKA_LOG_DIRS", r"/hush\ b", None),
         (
             USERS,
             r"User:CN\=hush\,OU\=b",
@@ -322,17 +322,4 @@ fn backslashes_that_another_release_or_image_reads_differently_are_reported() {
     }
     let overridden = warnings(USERS, r"User:a\\b", &["super.users=User:c".to_owned()]);
     assert_eq!(overridden, [""; 0]);
-}
-
-#[test]
-fn legacy_mode_keeps_backslashes() {
-    for (legacy, expected) in [
-        ("1", r"User:a\\b"),
-        ("", r"User:a\b"),
-        ("0", r"User:a\b"),
-        ("false", r"User:a\b"),
-    ] {
-        let variables = format!("DOHLE_LEGACY={legacy}\nKAFKA_SUPER_USERS=User:a\\\\b");
-        assert_options(&variables, &[("super.users", expected)]);
-    }
 }

@@ -37,9 +37,6 @@ pub struct Wanted {
     pub deleted_since: Option<i64>,
 }
 
-/// The `Wanted::deleted_since` of a script for release 0.4.0, which restores every record in the grace period without being asked to.
-pub const ALL_BY_DEFAULT: i64 = -1;
-
 /// Parses `Wanted::deleted_since`: `all`, a time or an age.
 pub fn parse_deleted_since(text: &str) -> Result<i64, String> {
     if text == "all" {

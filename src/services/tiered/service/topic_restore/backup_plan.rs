@@ -183,8 +183,7 @@ impl Restorer {
             .into_iter()
             .map(|ancestor| ancestor.id);
         let mut earlier = earlier.filter(|id| {
-            wanted.deleted_since > Some(super::api::ALL_BY_DEFAULT)
-                && image.has_service_record::<DeletedTopic>(id)
+            wanted.deleted_since.is_some() && image.has_service_record::<DeletedTopic>(id)
         });
         if let Some(id) = earlier.next() {
             let text = format!(

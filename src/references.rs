@@ -1,5 +1,6 @@
 //! Checks the files under `config/` against the metrics. This crate links every service, and therefore has all of them.
 
+use dohle_assembly as _;
 use dohle_base::metrics::MetricKind::{Counter, Histogram};
 use dohle_base::metrics::MetricSpec;
 use dohle_base::metrics::service_metrics::all;
@@ -29,10 +30,10 @@ fn named(text: &str) -> Vec<&str> {
 #[test]
 fn alerts_and_dashboard_name_metrics_that_exist() {
     for (file, text) in [
-        ("alerts.yml", include_str!("../../../config/alerts.yml")),
+        ("alerts.yml", include_str!("../config/alerts.yml")),
         (
             "grafana-dashboard.json",
-            include_str!("../../../config/grafana-dashboard.json"),
+            include_str!("../config/grafana-dashboard.json"),
         ),
     ] {
         let named = named(text);
@@ -53,7 +54,7 @@ fn alerts_and_dashboard_name_metrics_that_exist() {
 /// Checks every `by (…)` and legend in the dashboard against the labels of its metrics.
 #[test]
 fn the_dashboard_goes_by_labels_that_exist() {
-    let text = include_str!("../../../config/grafana-dashboard.json");
+    let text = include_str!("../config/grafana-dashboard.json");
     let dashboard: serde_json::Value = serde_json::from_str(text).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();
     let targets = panels

@@ -7,7 +7,6 @@ use std::fmt::{Debug, Display};
 use std::path::Path;
 use std::time::Duration;
 
-use dohle::broker::Broker;
 use dohle::{
     Control, Coordinator, Embedded, EmbeddedBuilder, EmbeddedError, Fault, InjectedFault, Record,
 };
@@ -22,7 +21,6 @@ const _: fn(&mut Embedded, i32) -> Result<(), EmbeddedError> = Embedded::kill;
 const _: fn(&mut Embedded, i32) -> Result<(), EmbeddedError> = Embedded::stop;
 const _: fn(&mut Embedded, i32) -> Result<(), EmbeddedError> = Embedded::restart;
 const _: fn(&mut Embedded) -> Result<(), EmbeddedError> = Embedded::restart_all;
-const _: fn(&Embedded, i32) -> Option<&Broker> = Embedded::broker;
 const _: fn(&mut Embedded, i32) -> Outcome = Embedded::pause;
 const _: fn(&mut Embedded, i32) -> Outcome = Embedded::resume;
 const _: fn(&Embedded) -> Control = Embedded::control;

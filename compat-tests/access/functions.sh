@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The functions and variables that transcripts use. Node N has the configuration N.properties, the context N and the log directory N.
+# The functions and variables that the matrices use. Node N has the configuration N.properties, the context N and the log directory N.
 
 export S=127.0.0.1:$((BASE + 1)) H=127.0.0.1:$((BASE + 201))
 export AUTHORIZER=authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
@@ -59,24 +59,10 @@ http() {
         --write-out '\n%{http_code} %{content_type}\n' | sed '/^$/d; s/ $//'
 }
 
-# action 'NAME?QUERY' [FIELDS] submits the hidden fields of a console action's form as admin.
-action() {
-    local url=http://admin:secret@$H/console/actions fields
-    mapfile -t fields < <(curl --silent "$url/$1" | grep -o "method=\"post\" action=\"/console/actions/.*" |
-        grep -o 'type="hidden" name="[^"]*" value="[^"]*"' | awk -F'"' '{ print "--data-urlencode"; print $4 "=" $6 }')
-    curl --silent --output /dev/null --write-out '%{http_code}\n' "${fields[@]}" --data "${2-}" "$url/${1%%\?*}"
-}
-
-# Prints the audit events that match a pattern, without the values that vary.
-events() { grep -E "$1" audit.log | sed -E 's/"(sequence|port)":[0-9]+/"\1":0/g'; }
-
 # records COUNT prints input for `dohle produce --json`, with timestamps in 2020.
 records() {
     seq 0 $(($1 - 1)) | awk '{ printf "{\"key\":\"k%d\",\"value\":{\"n\":%d},\"timestamp\":1600000%03d000}\n", $1, $1, $1 }'
 }
-
-# Runs a command in a terminal, in which the user answers no.
-in_terminal() { echo no | script --quiet --return --command "$*" /dev/null >/dev/null; }
 
 # Creates ca.crt, and NAME.pem with a key and a certificate for each name.
 certificates() {
@@ -108,6 +94,4 @@ allow_reading() {
         dohle acls allow "$1" describe,describe-configs cluster
 } >/dev/null
 
-probe() { "$PYTHON" "$FROZEN/probe.py" "$@"; }
-chart() { "$PYTHON" "$FROZEN/render_chart.py" "$CONFIG/helm/dohle" "$@"; }
-flags() { "$PYTHON" "$FROZEN/inventory.py"; }
+probe() { "$PYTHON" "$ACCESS/probe.py" "$@"; }
