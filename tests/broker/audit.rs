@@ -121,7 +121,7 @@ async fn create(client: &Client, to: To, names: &[&str]) -> i16 {
             .with_replication_factor(1)
     });
     let request = k::CreateTopicsRequest::default().with_topics(topics.collect());
-    client.ask(to, &request).await.unwrap().topics[0].error_code
+    client.call(to, &request).await.unwrap().topics[0].error_code
 }
 
 async fn set_config(client: &Client, resource: (i8, &str), name: &str, value: &str) -> i16 {
@@ -133,7 +133,7 @@ async fn set_config(client: &Client, resource: (i8, &str), name: &str, value: &s
             config.with_name(text(name)).with_value(Some(text(value))),
         ]);
     let request = k::IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
-    client.ask(To::Any, &request).await.unwrap().responses[0].error_code
+    client.call(To::Any, &request).await.unwrap().responses[0].error_code
 }
 
 /// Writes one record, whose value is `SECRET`. Returns whether that succeeded.
@@ -158,7 +158,7 @@ async fn fetch(client: &Client, topic: &str) -> (i16, String) {
         .with_partitions(vec![partition]);
     let request = k::FetchRequest::default().with_topics(vec![wanted]);
     let leader = To::Broker(found.partitions[0].leader_id.0);
-    let response = client.ask(leader, &request).await.unwrap();
+    let response = client.call(leader, &request).await.unwrap();
     let partition = &response.responses[0].partitions[0];
     let records = partition.records.as_deref().unwrap_or_default();
     let records = String::from_utf8_lossy(records).into_owned();
@@ -313,10 +313,10 @@ async fn not_even_a_super_user_can_change_the_topic() {
         .with_name(name.clone())
         .with_partitions(vec![partition]);
     let request = k::DeleteRecordsRequest::default().with_topics(vec![records]);
-    let response = admin.ask(To::Any, &request).await.unwrap();
+    let response = admin.call(To::Any, &request).await.unwrap();
     assert_eq!(response.topics[0].partitions[0].error_code, denied);
     let request = k::DeleteTopicsRequest::default().with_topic_names(vec![name]);
-    let response = admin.ask(To::Any, &request.with_timeout_ms(30_000)).await;
+    let response = admin.call(To::Any, &request.with_timeout_ms(30_000)).await;
     assert_eq!(response.unwrap().responses[0].error_code, denied);
     let marked = k::write_txn_markers_request::WritableTxnMarkerTopic {
         name: TopicName(text(AUDIT_TOPIC)),
@@ -331,7 +331,7 @@ async fn not_even_a_super_user_can_change_the_topic() {
         markers: vec![marker],
         ..Default::default()
     };
-    let response = admin.ask(To::Any, &request).await.unwrap();
+    let response = admin.call(To::Any, &request).await.unwrap();
     assert_eq!(
         response.markers[0].topics[0].partitions[0].error_code,
         ErrorCode::ClusterAuthorizationFailed.code()

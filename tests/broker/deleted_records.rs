@@ -47,7 +47,7 @@ async fn the_log_start_is_durable_for_every_replica_before_the_response() {
             .with_timeout_ms(20_000);
         // The leader may be without a lease while another controller is elected.
         for attempt in 0.. {
-            let response = connect(leader).ask(To::Broker(1), &request).await.unwrap();
+            let response = connect(leader).call(To::Broker(1), &request).await.unwrap();
             if response.topics[0].partitions[0].low_watermark == 1 {
                 break;
             }

@@ -45,7 +45,7 @@ async fn make_topic(client: &Client, name: &str, options: &[(&str, &str)]) {
         .with_replication_factor(1)
         .with_configs(configs.collect());
     let request = k::CreateTopicsRequest::default().with_topics(vec![topic]);
-    let made = client.ask(To::Any, &request).await.unwrap();
+    let made = client.call(To::Any, &request).await.unwrap();
     assert_eq!(made.topics[0].error_code, 0);
     client.topic_soon(name).await.unwrap();
 }
@@ -75,7 +75,7 @@ impl Queue {
             .with_resource_name(text("g"))
             .with_configs(configs.collect());
         let request = k::IncrementalAlterConfigsRequest::default().with_resources(vec![group]);
-        let set = client.ask(NODE, &request).await.unwrap();
+        let set = client.call(NODE, &request).await.unwrap();
         assert_eq!(set.responses[0].error_code, 0);
         let key = ShareKey::new("g", broker.node.metadata().topic_id("t").unwrap(), 0);
         let queue = Self {
@@ -91,7 +91,7 @@ impl Queue {
     /// A member joins, is assigned the partition, and leaves.
     async fn begin(&self) {
         let beat = self.join().await.with_member_epoch(-1);
-        assert_eq!(self.client.ask(NODE, &beat).await.unwrap().error_code, 0);
+        assert_eq!(self.client.call(NODE, &beat).await.unwrap().error_code, 0);
     }
 
     /// Returns the member's next heartbeat, once it has the partition.
@@ -101,7 +101,7 @@ impl Queue {
             .with_member_id(text("m"))
             .with_subscribed_topic_names(Some(vec![TopicName(text("t"))]));
         until_some("an assignment", async || {
-            let response = self.client.ask(NODE, &beat).await.unwrap();
+            let response = self.client.call(NODE, &beat).await.unwrap();
             beat.member_epoch = response.member_epoch;
             let assignment = response.assignment;
             assignment.filter(|assigned| !assigned.topic_partitions.is_empty())
@@ -131,7 +131,7 @@ impl Queue {
             .with_name(TopicName(text("t")))
             .with_partitions(vec![partition.with_offset(offset)]);
         let request = k::DeleteRecordsRequest::default().with_topics(vec![topic]);
-        self.client.ask(NODE, &request).await.unwrap();
+        self.client.call(NODE, &request).await.unwrap();
     }
 
     fn member(&self) -> Member {
@@ -167,7 +167,7 @@ impl Queue {
             groups: vec![group],
             ..Default::default()
         };
-        let response = self.client.ask(NODE, &request).await.unwrap();
+        let response = self.client.call(NODE, &request).await.unwrap();
         let partition = &response.groups[0].topics[0].partitions[0];
         (partition.start_offset, partition.lag)
     }
@@ -194,7 +194,7 @@ impl Queue {
             .with_topic(TopicName(text("dlq.t")))
             .with_partitions(vec![partition]);
         let request = m::FetchRequest::default().with_topics(vec![topic]);
-        let response = self.client.ask(NODE, &request).await.unwrap();
+        let response = self.client.call(NODE, &request).await.unwrap();
         let fetched = Fetched {
             partition: TopicPartition::new("dlq.t", 0),
             from: 0,
@@ -255,7 +255,7 @@ impl Member {
             ..Default::default()
         };
         self.epoch += 1;
-        let response = self.client.ask(NODE, &request).await.unwrap();
+        let response = self.client.call(NODE, &request).await.unwrap();
         assert_eq!(response.error_code, 0);
         response
     }
@@ -284,7 +284,7 @@ impl Member {
             ..Default::default()
         };
         self.epoch += 1;
-        let response = self.client.ask(NODE, &request).await.unwrap();
+        let response = self.client.call(NODE, &request).await.unwrap();
         assert_eq!(response.responses[0].partitions[0].error_code, 0);
     }
 }
@@ -462,7 +462,7 @@ async fn what_a_deleted_group_has_left_does_not_move_a_new_one() {
         groups_names: vec![GroupId(text("g"))],
         ..Default::default()
     };
-    let deleted = queue.client.ask(NODE, &request).await.unwrap();
+    let deleted = queue.client.call(NODE, &request).await.unwrap();
     assert_eq!(deleted.results[0].error_code, 0);
     let start = [(TopicPartition::new("t", 0), 0)].into();
     queue.client.set_share_offsets("g", &start).await.unwrap();
@@ -529,7 +529,7 @@ async fn dead_letters_are_written_without_a_connection_to_the_listener() {
         .with_resource_name(text("1"))
         .with_configs(vec![limit]);
     let request = k::IncrementalAlterConfigsRequest::default().with_resources(vec![broker]);
-    let response = queue.client.ask(NODE, &request).await.unwrap();
+    let response = queue.client.call(NODE, &request).await.unwrap();
     assert_eq!(response.responses[0].error_code, 0);
     assert!(connect(&queue.broker).topic("t", false).await.is_err());
     member.say(0, 0, &[REJECT]).await;
@@ -648,7 +648,7 @@ async fn a_state_partition_without_groups_is_pruned() {
         groups_names: vec![GroupId(text("g"))],
         ..Default::default()
     };
-    let deleted = queue.client.ask(NODE, &request).await.unwrap();
+    let deleted = queue.client.call(NODE, &request).await.unwrap();
     assert_eq!(deleted.results[0].error_code, 0);
     let node = &queue.broker.node;
     let state = node.partition_by_name("__share_group_state", PartitionId(0));

@@ -312,7 +312,7 @@ fn request_body(key: i16, version: i16, body: Bytes) {
     }
     if key == crate::fetch::KEY && (4..=18).contains(&version) {
         assert_eq!(
-            FetchRequest::parse(body.clone(), version).is_ok(),
+            FetchRequest::parse_pipelined(body.clone(), version).is_ok(),
             passed.is_ok()
         );
     }

@@ -30,5 +30,7 @@ pub mod record_bytes;
 pub mod record_summary;
 pub mod record_walk;
 pub mod schema;
+#[cfg(any(test, feature = "test-hooks"))]
+mod test_shortcuts;
 pub mod validation_cost;
 pub mod varint;

@@ -31,6 +31,8 @@ pub mod scram_client;
 pub mod server_certificate;
 pub mod signature;
 pub mod subject;
+#[cfg(any(test, feature = "test-hooks"))]
+mod test_shortcuts;
 pub mod token_bucket;
 pub mod user_groups;
 

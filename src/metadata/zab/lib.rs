@@ -94,5 +94,7 @@ pub struct Recovered {
     pub rival: Option<Rival>,
 }
 
+#[cfg(any(test, feature = "test-hooks"))]
+mod test_shortcuts;
 #[cfg(test)]
 mod tests;

@@ -32,4 +32,6 @@ pub mod testing;
 pub use handle::Replicas;
 
 #[cfg(test)]
+mod test_shortcuts;
+#[cfg(test)]
 mod tests;

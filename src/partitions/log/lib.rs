@@ -66,5 +66,7 @@ pub use startup::recovery::{OpenLog, open};
 pub use startup::recovery_progress::RecoveryProgress;
 pub use startup::resume_point::ResumePointUpdate;
 
+#[cfg(any(test, feature = "test-hooks"))]
+mod test_shortcuts;
 #[cfg(test)]
 mod tests;

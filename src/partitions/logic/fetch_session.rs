@@ -185,6 +185,19 @@ impl FetchSession {
         }
     }
 
+    /// Sorts the partitions into the order in which they are to be read.
+    #[cfg(test)]
+    pub(crate) fn rotate_partitions(&mut self) {
+        if !self
+            .partitions
+            .values()
+            .is_sorted_by_key(|cached| cached.turn)
+        {
+            self.partitions
+                .sort_by(|_, first, _, other| first.turn.cmp(&other.turn));
+        }
+    }
+
     fn update(&mut self, requested: Vec<(FetchKey, FetchPartition)>, forgotten: &[FetchKey]) {
         for (key, request) in requested {
             match self.partitions.get_mut(&key) {

@@ -29,5 +29,7 @@ pub mod role;
 pub mod serving;
 pub mod stall_detector;
 pub mod stray_check;
+#[cfg(test)]
+mod test_shortcuts;
 pub mod truncation_check;
 pub mod trust;

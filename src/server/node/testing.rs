@@ -85,7 +85,7 @@ async fn start(config: BrokerConfig, metrics: Metrics, hooks: Option<Hooks>) -> 
     let reply = metadata.submit(Command::RegisterBroker(broker)).await;
     assert_eq!(reply, Ok(Reply::RegisterBroker(Ok(()))));
     let replication_quotas = Arc::new(ReplicationQuotas::new(config.clone()));
-    let mut node = Node::new(NodeParts {
+    let mut node = Node::without_hooks(NodeParts {
         id: me,
         replication_quotas,
         config,
@@ -100,9 +100,11 @@ async fn start(config: BrokerConfig, metrics: Metrics, hooks: Option<Hooks>) -> 
         check_listeners: CheckListeners::new(|_| Ok(())),
         own_keys: OwnKeys::default(),
     });
-    if let Some(hooks) = hooks {
-        node.hooks = Arc::new(hooks);
-    }
+    node.hooks = Arc::new(hooks.unwrap_or_else(|| {
+        let mut hooks = Hooks::default();
+        crate::monitoring::diagnostics::register_handlers(&mut hooks);
+        hooks
+    }));
     let node = Arc::new(node);
     // This node serves no connections.
     drop(node.cluster.brokers.take_backlog());

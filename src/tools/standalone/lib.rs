@@ -287,7 +287,7 @@ mod tests {
         );
         assert!(description.contains("no data to recover"), "{description}");
         assert!(RecoveredNode::open(&config).is_err(), "one at a time");
-        survivor.stand_alone().unwrap();
+        survivor.stand_alone_with(Vec::new()).unwrap();
         let survivor = RecoveredNode::open(&config).unwrap();
         let voters = survivor.history.voters.clone().unwrap();
         assert_eq!(voters.nodes().collect::<Vec<_>>(), [NodeId(1)]);

@@ -29,7 +29,7 @@ async fn grant(client: &Client) {
         .with_operation(3)
         .with_permission_type(3);
     let request = k::CreateAclsRequest::default().with_creations(vec![acl]);
-    client.ask(To::Any, &request).await.unwrap();
+    client.call(To::Any, &request).await.unwrap();
 }
 
 async fn revoke(client: &Client) {
@@ -41,7 +41,7 @@ async fn revoke(client: &Client) {
         .with_operation(1)
         .with_permission_type(1);
     let request = k::DeleteAclsRequest::default().with_filters(vec![filter]);
-    client.ask(To::Any, &request).await.unwrap();
+    client.call(To::Any, &request).await.unwrap();
 }
 
 async fn set_quota(client: &Client, rate: f64) {
@@ -56,7 +56,7 @@ async fn set_quota(client: &Client, rate: f64) {
         .with_entity(vec![user])
         .with_ops(vec![op]);
     let request = k::AlterClientQuotasRequest::default().with_entries(vec![entry]);
-    client.ask(To::Any, &request).await.unwrap();
+    client.call(To::Any, &request).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,7 +74,7 @@ async fn kafka_changes_show_old_and_new_values_and_repetitions_are_left_out() {
         set_config(&admin, (2, "t"), "flush.ms", &value.to_string()).await;
         set_quota(&admin, f64::from(value)).await;
         grant(&admin).await;
-        admin.ask(To::Any, &trim).await.unwrap();
+        admin.call(To::Any, &trim).await.unwrap();
     }
     for offset in [1, 0] {
         revoke(&admin).await;

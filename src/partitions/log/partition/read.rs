@@ -411,6 +411,28 @@ impl PartitionLog {
         }))
     }
 
+    /// The first record at or after the log start with a timestamp of at least `timestamp`. For callers with exclusive access to the log.
+    pub fn offset_for_timestamp(
+        &mut self,
+        timestamp: TimestampMs,
+    ) -> io::Result<Option<TimestampOffset>> {
+        let mut from = self.log_start;
+        while let Some(search) = self.search_by_time(timestamp, from)? {
+            let found = search.run()?;
+            if found.is_some() {
+                return Ok(found);
+            }
+            from = search.next;
+        }
+        Ok(None)
+    }
+
+    /// The first record with the largest timestamp. For callers with exclusive access to the log.
+    pub fn offset_of_max_timestamp(&mut self) -> io::Result<Option<TimestampOffset>> {
+        let search = self.search_latest()?;
+        search.map_or(Ok(None), |search| search.run())
+    }
+
     /// The range that contains the record with the largest timestamp.
     pub fn search_latest(&mut self) -> io::Result<Option<TimeSearch>> {
         let storage = Arc::clone(&self.storage);

@@ -70,7 +70,7 @@ pub(crate) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String>
         dirs.join(", ")
     ));
     advise();
-    dohle_command::terminal::println_line(crate::storage::retention::NEXT_STEP);
+    println_line(crate::storage::retention::NEXT_STEP);
     Ok(())
 }
 

@@ -42,7 +42,7 @@ pub(crate) fn run(
     bucket.finish().and(noted)?;
     println_line(&format!("done; you can now start node {}", config.node_id));
     if has_cluster {
-        dohle_command::terminal::println_line(crate::storage::retention::NEXT_STEP);
+        println_line(crate::storage::retention::NEXT_STEP);
     }
     Ok(())
 }
