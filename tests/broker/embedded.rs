@@ -58,6 +58,21 @@ async fn leader_with_isr(kafka: &Embedded, size: usize) -> i32 {
     .await
 }
 
+#[tokio::test]
+async fn three_brokers_without_options_keep_their_records_when_a_disk_is_lost() {
+    let mut kafka = Embedded::builder().brokers(3).start().unwrap();
+    assert_eq!(produce(&kafka).await, 0);
+    let leader = leader_with_isr(&kafka, 3).await;
+    let image = kafka.broker(leader).unwrap().node.metadata();
+    let configs = image.configs(dohle_controller::records::ConfigResourceType::Topic, "t");
+    assert_eq!(configs.get("min.insync.replicas").unwrap(), "2");
+    kafka.kill(leader).unwrap();
+    std::fs::remove_dir_all(kafka.log_dir(leader).unwrap()).unwrap();
+    kafka.restart(leader).unwrap();
+    leader_with_isr(&kafka, 3).await;
+    assert_eq!(produce(&kafka).await, 1);
+}
+
 #[test]
 fn drop_stops_the_broker_and_deletes_its_data() {
     let kafka = Embedded::builder().start().unwrap();

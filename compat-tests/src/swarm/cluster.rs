@@ -410,10 +410,7 @@ impl Cluster {
                     at(Port::Ensemble)
                 ),
             );
-            add(
-                true,
-                "ensemble.secret=the-secret-of-the-swarm-test default.replication.factor=3 min.insync.replicas=2",
-            );
+            add(true, "ensemble.secret=the-secret-of-the-swarm-test");
         } else if slot == CLONE && voters > 1 {
             add(
                 true,

@@ -36,6 +36,7 @@ pub mod storage;
 pub mod suspects;
 pub mod tiers;
 pub mod traffic;
+pub mod unreplicated;
 
 use std::fmt;
 

@@ -28,7 +28,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 
 const MAX_VALUE_LENGTH: usize = 32767;
-const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
+pub(crate) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 /// A key and its new value; `None` removes it.
 type Change = (ConfigText, Option<ConfigText>);
@@ -202,6 +202,11 @@ fn change(
             continue;
         }
         check_min_insync_replicas(image, resource, &key, value.as_deref())?;
+        if resource.kind == ConfigResourceType::Broker && key == MIN_INSYNC_REPLICAS {
+            records.push(crate::topics::replication::on_minimum_changed(
+                value.is_some(),
+            ));
+        }
         match &value {
             Some(value) => overrides.insert(&key, value.clone()),
             None => overrides.remove(&key),

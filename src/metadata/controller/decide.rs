@@ -78,9 +78,12 @@ impl<'a> Mutations<'a> {
 pub struct Settings {
     pub node: NodeId,
     pub num_partitions: i32,
-    pub default_replication_factor: i16,
+    /// `None` follows the number of brokers.
+    pub default_replication_factor: Option<i16>,
     /// Becomes the cluster-wide value when eligible leader replicas are enabled (KIP-966).
     pub min_insync_replicas: i32,
+    /// Whether the node's own options name that value.
+    pub is_min_insync_replicas_set: bool,
     /// Whether a replica that lacks records may lead when no other is left.
     pub unclean_leader_election: bool,
     /// Whether acknowledged records survive a crash.

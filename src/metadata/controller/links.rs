@@ -344,11 +344,17 @@ fn mirror(
     let brokers = image.brokers().filter(|broker| broker.takes_replicas());
     let brokers = i16::try_from(brokers.count()).unwrap_or(i16::MAX);
     let factor = wanted.replicas.min(brokers);
-    let factor = factor.max(env.settings.default_replication_factor);
+    let configured = env.settings.default_replication_factor;
+    let factor = factor.max(topics::replication::default_factor(image, configured));
     // A restored topic may be a copy of one that this cluster has forgotten, because an earlier release deleted it or this cluster's metadata was restored too.
     let is_restored = wanted.epochs.iter().copied().any(restore::follows_restore);
     let mut records = create_mirror_topic(image, wanted, !is_restored, factor, env)?;
     mark_mirrored(&mut records, &wanted.epochs);
+    records.extend(topics::replication::mark_as_growing(
+        &wanted.name,
+        factor,
+        env.settings,
+    ));
     records.push(Record::Link(LinkRecord::Topic(LinkedTopic {
         name: wanted.name.clone(),
         link: wanted.link.clone(),

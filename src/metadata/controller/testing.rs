@@ -67,15 +67,20 @@ impl ConfigSchema for TwoKeys {
 
 pub const SETTINGS: Settings = Settings {
     num_partitions: 3,
-    default_replication_factor: 1,
+    default_replication_factor: Some(1),
     unclean_leader_election: false,
     durable_acks: true,
     min_insync_replicas: 1,
+    is_min_insync_replicas_set: true,
     node: NodeId(1),
 };
 
 /// Decides a command with deterministic ids, counted up from the number of topics.
 pub fn decided(image: &MetadataImage, command: &Command) -> Decision {
+    decided_with(image, command, &SETTINGS)
+}
+
+pub fn decided_with(image: &MetadataImage, command: &Command, settings: &Settings) -> Decision {
     let mut next = image.topic_count() as u128 + 1000 * (u128::from(image.applied().0) + 1);
     let mut new_id = || {
         next += 1;
@@ -85,7 +90,7 @@ pub fn decided(image: &MetadataImage, command: &Command) -> Decision {
     let mut env = Environment {
         new_id: &mut new_id,
         schema: &TwoKeys,
-        settings: &SETTINGS,
+        settings,
         mutations: Mutations::new(&mut buckets, Tick(0)),
     };
     decide(image, command, &mut env)

@@ -7,6 +7,7 @@ pub mod declared_topics;
 pub mod deleted_topics;
 pub mod kept_topics;
 pub mod placement;
+pub mod replication;
 pub mod topic_policy;
 pub mod used_ids;
 
@@ -125,8 +126,23 @@ pub fn create(
             configs::defaults::check_essentials(&topic.name, &ConfigOverrides::new(), &own)?;
             replay_on_scratch(&mut image, &new);
             records.extend(new);
-            records.extend(configs::defaults::mark_as_chosen(&image, created.id, &own));
-            records.extend(configs::defaults::missing_essentials(&image, &topic.name));
+            let mut add = |decide: &dyn Fn(&MetadataImage) -> Vec<Record>| {
+                let new = decide(&image);
+                replay_on_scratch(&mut image, &new);
+                records.extend(new);
+            };
+            add(&|image| {
+                Vec::from_iter(configs::defaults::mark_as_chosen(image, created.id, &own))
+            });
+            add(&|image| configs::defaults::missing_essentials(image, &topic.name));
+            add(&|image| replication::on_creation(image, &topic.name, env.settings));
+            if topic.replication_factor == -1 && topic.assignments.is_empty() {
+                records.extend(replication::mark_as_growing(
+                    &topic.name,
+                    created.replication_factor,
+                    env.settings,
+                ));
+            }
             Ok(created)
         })
         .collect();
@@ -274,7 +290,7 @@ fn place_new(
     env: &Environment<'_>,
 ) -> Result<Vec<ReplicasAndIsr>, ApiError> {
     let factor = match topic.replication_factor {
-        -1 => env.settings.default_replication_factor,
+        -1 => replication::default_factor(image, env.settings.default_replication_factor),
         factor if factor <= 0 => {
             return Err(ApiError::new(
                 ErrorCode::InvalidReplicationFactor,

@@ -99,11 +99,11 @@ pub fn voters(config: &BrokerConfig) -> Voters {
 pub fn controller_settings(config: &BrokerConfig) -> controller::Settings {
     controller::Settings {
         num_partitions: config.num_partitions,
-        default_replication_factor: i16::try_from(config.default_replication_factor)
-            .unwrap_or(i16::MAX),
+        default_replication_factor: config.chosen_replication_factor(),
         unclean_leader_election: config.unclean_leader_election_enable,
         durable_acks: config.log_durable_acks,
         min_insync_replicas: config.min_insync_replicas,
+        is_min_insync_replicas_set: config.origin("min.insync.replicas").is_some(),
         node: NodeId(config.node_id),
     }
 }

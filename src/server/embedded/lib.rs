@@ -52,10 +52,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// All methods block until they are done. They can be called from `#[test]` and from `#[tokio::test]`.
 ///
 /// ```ignore
-/// let mut kafka = dohle::Embedded::builder()
-///     .brokers(3)
-///     .set("default.replication.factor", 3)
-///     .start()?;
+/// let mut kafka = dohle::Embedded::builder().brokers(3).start()?;
 ///
 /// kafka.kill(2)?; // Brokers 1 and 3 take over its partitions.
 /// kafka.restart(2)?;

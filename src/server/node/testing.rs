@@ -131,10 +131,11 @@ fn options(me: NodeId, storage: Arc<dyn Storage>, dir: &Path) -> ZabPeerOptions 
         schema: Arc::new(OptionsTables),
         settings: Settings {
             num_partitions: 1,
-            default_replication_factor: 1,
+            default_replication_factor: Some(1),
             unclean_leader_election: false,
             durable_acks: true,
             min_insync_replicas: 1,
+            is_min_insync_replicas_set: true,
             node: me,
         },
         open: OpenLimits::default(),

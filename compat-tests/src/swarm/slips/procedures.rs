@@ -196,7 +196,8 @@ const CHECK_FILE: Act = Run("dohle check");
 const IN_SYNC: Act = Await(Condition::InSync);
 
 /// The lines that a single node lacks.
-pub const CLUSTER_OPTIONS: &str = "ensemble.voters={voters} ensemble.secret=the-secret-of-the-swarm-test default.replication.factor=3 min.insync.replicas=2";
+pub const CLUSTER_OPTIONS: &str =
+    "ensemble.voters={voters} ensemble.secret=the-secret-of-the-swarm-test";
 const MOVE_VOTER_3: Act = Edit("ensemble.voters={voters-with-3-moved}");
 const ADD_SECURED_LISTENER: Act = Edit(
     "listeners=CLIENT://{client},SECURED://{other-client} advertised.listeners=CLIENT://{client},SECURED://{other-client}
@@ -354,7 +355,6 @@ const PROCEDURES: &[Procedure] = &[
             on(1, Restart),
             on(3, IN_SYNC),
             on(2, IN_SYNC),
-            on(1, Run("dohle configs set broker min.insync.replicas=2")),
             on(1, Run("dohle reassign move plain --to 1,2,3")),
             on(1, Run("dohle reassign move compacted --to 1,2,3")),
             on(1, IN_SYNC),

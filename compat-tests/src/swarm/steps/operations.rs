@@ -63,8 +63,6 @@ impl Operator<'_> {
                 self.assign(place, &[1, 2, 3])
             })?;
         }
-        // The cluster stored the value of its first start, which `dohle explain` reports.
-        self.command("configs set broker min.insync.replicas=2")?;
         Ok(true)
     }
 

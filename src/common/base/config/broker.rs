@@ -277,6 +277,12 @@ impl BrokerConfig {
         self.statics.get(name).map(|(origin, _)| *origin)
     }
 
+    /// `default.replication.factor`, or `None` if the replication factor follows the number of brokers.
+    pub fn chosen_replication_factor(&self) -> Option<i16> {
+        let factor = i16::try_from(self.default_replication_factor).unwrap_or(i16::MAX);
+        self.is_set("default.replication.factor").then_some(factor)
+    }
+
     /// Whether the option has a static or dynamic value.
     pub fn is_set(&self, name: &str) -> bool {
         self.origin(name).is_some()

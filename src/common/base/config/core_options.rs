@@ -158,7 +158,7 @@ option_table! {
         request_timeout_ms: i32 = "request.timeout.ms" "30000" AtLeast(1), Ms, ReadOnly, [] "How long this node waits for a response from another node.";
         shutdown_timeout_ms: i32 = "shutdown.timeout.ms" "8000" AtLeast(1), Ms, ReadOnly, [] "The time limit for a clean shutdown. Clients get half of it to read pending responses. At the limit the process exits, and any logs that were not closed are recovered at the next start. Container runtimes usually kill a process after 10 seconds.";
         num_partitions: i32 = "num.partitions" "1" AtLeast(1), None, ReadOnly, [] "The default number of partitions for a new topic.";
-        default_replication_factor: i32 = "default.replication.factor" "1" AtLeast(1), None, ReadOnly, [] "The default replication factor for a new topic.";
+        default_replication_factor: i32 = "default.replication.factor" "3" AtLeast(1), None, ReadOnly, [] "The default replication factor for a new topic. If it is unset and there are fewer than three brokers, a topic gets one replica per broker, and the others when brokers join.";
         auto_leader_rebalance_enable: bool = "auto.leader.rebalance.enable" "true" Any, None, ReadOnly, [] "Whether leadership returns to a partition's preferred (first) replica once that replica is in sync again.";
         leader_imbalance_check_interval_seconds: i64 = "leader.imbalance.check.interval.seconds" "300" AtLeast(1), Seconds, ReadOnly, [] "How often to check for partitions that are not led by their preferred replica.";
         auto_rebalance_enable: bool = "auto.rebalance.enable" "true" Any, None, ClusterWide, [] "Whether to rebalance replicas and leaders automatically when a broker joins, changes its rack or is permanently gone, when a disk fills up, and when the load stays uneven.";
@@ -175,7 +175,7 @@ option_table! {
         delete_topic_enable: bool = "delete.topic.enable" "true" Any, None, ReadOnly, [] "Whether topics can be deleted.";
         message_max_bytes: i32 = "message.max.bytes" "1048588" AtLeast(0), Bytes, ClusterWide, [] "The maximum size of a record batch that a topic accepts.";
         max_decompressed_message_bytes: i32 = "max.decompressed.message.bytes" "2147483639" Between(1, 2147483639), Bytes, ClusterWide, [] "The maximum size of a record in a compressed batch, after decompression.";
-        min_insync_replicas: i32 = "min.insync.replicas" "1" AtLeast(1), None, ClusterWide, [] "The minimum number of in-sync replicas for a write with acks=all. With fewer, the write is rejected.";
+        min_insync_replicas: i32 = "min.insync.replicas" "1" AtLeast(1), None, ClusterWide, [] "The minimum number of in-sync replicas for a write with acks=all. With fewer, the write is rejected. If it is unset, a topic with three or more replicas needs two.";
         unclean_leader_election_interval_ms: i64 = "unclean.leader.election.interval.ms" "300000" AtLeast(1), Ms, ReadOnly, [] "How often to check for leaderless partitions that allow an unclean leader election.";
         unclean_leader_election_enable: bool = "unclean.leader.election.enable" "false" Any, None, ClusterWide, [] "Whether an out-of-sync replica may become leader when no in-sync replica is available. Such an election can lose records.";
         compression_type: CompressionType = "compression.type" "producer" Any, None, ClusterWide, [] "The compression codec for stored record batches. The value producer keeps each batch as the producer sent it.";

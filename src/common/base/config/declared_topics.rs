@@ -149,7 +149,12 @@ impl DeclaredTopic {
 
     /// The number of brokers that the topic needs.
     pub fn replicas(&self, config: &BrokerConfig) -> usize {
-        let default = usize::try_from(config.default_replication_factor).unwrap_or(1);
+        let default = usize::from(
+            config
+                .chosen_replication_factor()
+                .unwrap_or(1)
+                .unsigned_abs(),
+        );
         self.replication_factor.map_or(default, usize::from)
     }
 

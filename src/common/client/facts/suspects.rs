@@ -7,6 +7,7 @@ use crate::{Client, To};
 use dohle_base::cold::join_all;
 use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::suspects::{self, Slip, TAG};
+use dohle_explain::unreplicated::{self, Unreplicated};
 use dohle_explain::{Answer, Finding};
 
 /// Adds the slips that `is_selected` accepts, except notices.
@@ -29,7 +30,7 @@ pub fn with_suspects<'a>(
     })
 }
 
-/// Appends the notices that `is_selected` accepts. Every broker has all of them.
+/// Appends the notices that `is_selected` accepts, and the one about unreplicated topics. Every broker has all of them.
 pub fn with_notices<'a>(
     client: &'a Client,
     is_selected: &'a (dyn Fn(&Slip) -> bool + Sync),
@@ -40,6 +41,12 @@ pub fn with_notices<'a>(
         let slips = slips.into_iter().flatten();
         let notices = slips.filter(|slip| slip.is_notice && is_selected(slip));
         answer.findings.extend(notices.map(Slip::into_finding));
+        if let Some(mut found) =
+            query_report::<Unreplicated>(client, To::Any, unreplicated::TAG).await
+        {
+            found.topics.retain(|topic| client.user_may_describe(topic));
+            answer.findings.extend(unreplicated::explain(&found));
+        }
         answer
     })
 }

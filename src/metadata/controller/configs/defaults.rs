@@ -50,6 +50,9 @@ pub struct TopicDefaults {
     /// becomes a default unless the broker's default keeps more records.
     #[n(2)]
     pub candidates: BTreeMap<String, String>,
+    /// Set if the default `min.insync.replicas` depends on the number of replicas (`topics/replication.rs`).
+    #[n(3)]
+    pub(crate) follows_replicas: Option<bool>,
 }
 
 impl ServiceRecord for TopicDefaults {
@@ -70,6 +73,9 @@ impl TopicDefaults {
         // An earlier release removes a config without updating the record.
         defaults.values.retain(|key, _| configs.contains_key(key));
         defaults.overridden.retain(|key| configs.contains_key(key));
+        defaults
+            .follows_replicas
+            .take_if(|_| !configs.contains_key(MIN_INSYNC_REPLICAS));
         defaults
     }
 
@@ -106,7 +112,8 @@ impl TopicDefaults {
 
     /// The caller must also store the value as a config.
     pub fn inherit(&mut self, key: &str, value: &str) {
-        self.forget(key);
+        self.overridden.remove(key);
+        self.candidates.remove(key);
         self.values.insert(key.to_owned(), value.to_owned());
     }
 
@@ -119,7 +126,9 @@ impl TopicDefaults {
         }
     }
 
-    fn forget(&mut self, key: &str) {
+    pub(crate) fn forget(&mut self, key: &str) {
+        self.follows_replicas
+            .take_if(|_| key == MIN_INSYNC_REPLICAS);
         self.values.remove(key);
         self.overridden.remove(key);
         self.candidates.remove(key);

@@ -147,7 +147,7 @@ pub struct Deleted {
     pub topic: String,
 }
 
-/// The replication factor that an imported topic should get once there are enough brokers. `None` means that it has been reached.
+/// The replication factor that a topic should get once there are enough brokers. `None` means that it has been reached.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Copies {
     #[n(0)]
@@ -408,7 +408,7 @@ impl LinksImage {
         self.copies.get(topic).copied()
     }
 
-    /// Imported topics that have fewer replicas than they originally had, with the original number.
+    /// The topics that gain replicas when brokers join, with the number that they should get (`topics/replication.rs`).
     pub fn wanted_copies(&self) -> impl Iterator<Item = (&str, i16)> {
         self.copies.iter().map(|(topic, count)| (&**topic, *count))
     }

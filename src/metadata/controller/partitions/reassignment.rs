@@ -28,13 +28,24 @@ pub fn alter(
     let mut image = image.clone();
     let mut records = Vec::new();
     let results = command.partitions.iter().map(|requested| {
-        let record = alter_one(&image, requested, command, settings, policy)?;
-        replay_on_scratch(&mut image, record.as_slice());
-        records.extend(record);
+        let mut new = Vec::from_iter(alter_one(&image, requested, command, settings, policy)?);
+        if command.throttled != Some(true) && ends_growth(&image, requested) {
+            new.push(crate::links::copies(&requested.topic, None));
+        }
+        replay_on_scratch(&mut image, &new);
+        records.extend(new);
         Ok(())
     });
     let results = results.collect();
     (records, results)
+}
+
+/// Whether the reassignment removes replicas from a topic that would gain them again.
+fn ends_growth(image: &MetadataImage, requested: &Reassignment) -> bool {
+    let state = image.partition(&requested.topic, requested.partition);
+    let change = state.zip(requested.replicas.as_ref());
+    image.links().wanted_replicas(&requested.topic).is_some()
+        && change.is_some_and(|(state, target)| target.len() < state.replication_factor())
 }
 
 fn alter_one(

@@ -27,6 +27,7 @@ use crate::partitions::quorum::{AlterQuorum, QuorumSet};
 use crate::recovery::topic_restore::RestoreCommand;
 use crate::tiers::ownership::{Ownership, OwnershipCommand};
 use crate::tiers::{self, TierCommand, TierHead};
+use crate::topics::replication::FollowReplicas;
 use crate::{ConfigResource, MetadataDelta, MetadataImage, ReplayError};
 use dohle_base::config::ConfigText;
 use dohle_base::error::ErrorCode;
@@ -246,6 +247,7 @@ pub(crate) enum ServiceCommand<'a> {
     Restore(Box<RestoreCommand>),
     FollowRestore(FollowRestore),
     HandOver(HandOver),
+    FollowReplicas,
     Swap { resource_name: &'a str, swap: Swap },
 }
 
@@ -260,6 +262,7 @@ impl<'a> ServiceCommand<'a> {
             RestoreCommand::NAME => decode(value).map(Self::Restore),
             FollowRestore::NAME => decode(value).map(Self::FollowRestore),
             HandOver::NAME => decode(value).map(Self::HandOver),
+            FollowReplicas::NAME => Some(Self::FollowReplicas),
             name if opaque_type(resource_name) == Some(name) => Some(Self::Swap {
                 resource_name,
                 swap: decode(value)?,
@@ -279,6 +282,7 @@ impl<'a> ServiceCommand<'a> {
             Self::Restore(command) => command.decide(image, env),
             Self::FollowRestore(command) => command.decide(image),
             Self::HandOver(command) => command.decide(image, env.settings),
+            Self::FollowReplicas => Ok(FollowReplicas::decide(image, env.settings)),
             Self::Swap {
                 resource_name,
                 swap,

@@ -22,10 +22,11 @@ fn options(dir: &Path, storage: Arc<dyn Storage>) -> ZabPeerOptions {
         schema: Arc::new(TwoKeys),
         settings: Settings {
             num_partitions: 1,
-            default_replication_factor: 1,
+            default_replication_factor: Some(1),
             unclean_leader_election: false,
             durable_acks: true,
             min_insync_replicas: 1,
+            is_min_insync_replicas_set: true,
             node: NodeId(1),
         },
         zab: zab::Settings::default(),

@@ -25,6 +25,7 @@ use dohle_controller::command::ApiError;
 use dohle_controller::configs::defaults::{TopicDefaults, is_for_copies};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
+use dohle_controller::topics::replication;
 use dohle_controller::topics::validate_name;
 use dohle_data_plane::RequestContext;
 use dohle_security::Operation;
@@ -104,7 +105,19 @@ fn describe(
                 ctx.node.id
             ))),
             Ok(_) => {
-                let mut entries = describe::broker(&ctx.node.config());
+                let config = ctx.node.config();
+                let mut entries = describe::broker(&config);
+                // Clients such as Debezium create their topics with the value that they read here.
+                let factor = replication::default_factor(image, config.chosen_replication_factor());
+                for entry in entries
+                    .iter_mut()
+                    .filter(|entry| entry.name == "default.replication.factor")
+                {
+                    entry.value = Some(factor.to_string());
+                    if let Some(first) = entry.synonyms.first_mut() {
+                        first.value.clone_from(&entry.value);
+                    }
+                }
                 add_unknown(&mut entries, overrides, ConfigSource::DynamicBroker);
                 let for_all = image.configs(kind, "");
                 add_unknown(&mut entries, for_all, ConfigSource::DynamicDefaultBroker);

@@ -19,10 +19,12 @@ use dohle_base::config::{BrokerConfig, ConfigOverrides, describe};
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics::METADATA_TOPIC;
 use dohle_base::types::NodeId;
+use dohle_controller::MetadataImage;
 use dohle_controller::command::{
     ApiError, Command, ConfigEntry, CreatableTopic, CreateTopics, CreatedTopic, ReplicaAssignment,
     Reply,
 };
+use dohle_controller::configs::defaults::TopicDefaults;
 use dohle_data_plane::RequestContext;
 use dohle_data_plane::topic_changes::log_topic_change;
 use dohle_security::authorizer::CLUSTER;
@@ -181,11 +183,15 @@ fn success(
     result
         .with_num_partitions(created.num_partitions)
         .with_replication_factor(created.replication_factor)
-        .with_configs(Some(configs(config, topic)))
+        .with_configs(Some(configs(config, &ctx.node.metadata(), topic)))
 }
 
 /// All effective configs of the topic, sorted by name.
-fn configs(config: &BrokerConfig, topic: &RequestedTopic) -> Vec<CreatableTopicConfigs> {
+fn configs(
+    config: &BrokerConfig,
+    image: &MetadataImage,
+    topic: &RequestedTopic,
+) -> Vec<CreatableTopicConfigs> {
     let overrides: ConfigOverrides = topic
         .configs
         .iter()
@@ -193,12 +199,16 @@ fn configs(config: &BrokerConfig, topic: &RequestedTopic) -> Vec<CreatableTopicC
         .collect();
     let mut entries = describe::topic(config, &overrides);
     entries.cold_sort_by(|a, b| a.name.cmp(&b.name));
+    let defaults = TopicDefaults::of(image, &topic.name).values;
     entries
         .into_iter()
         .map(|entry| {
             // Return the value as it was sent. DescribeConfigs returns the parsed value.
             let sent = overrides.get(&entry.name).map(ToString::to_string);
-            let value = sent.or(entry.value).filter(|_| !entry.is_sensitive);
+            let value = sent
+                .or_else(|| defaults.get(&entry.name).cloned())
+                .or(entry.value)
+                .filter(|_| !entry.is_sensitive);
             CreatableTopicConfigs::default()
                 .with_name(StrBytes::from_string(entry.name.to_string()))
                 .with_value(value.map(StrBytes::from_string))

@@ -18,13 +18,14 @@ use tokio::sync::watch;
 pub use self::exchange::register_handlers;
 pub use self::status::Status;
 use crate::node::Node;
-use dohle_base::types::{PartitionId, TopicId};
+use dohle_base::types::{PartitionId, TopicId, Zxid};
 use dohle_controller::balance::elections::Elections;
 use dohle_controller::balance::steps::{self, Steps, Task};
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::disk_health;
 use dohle_controller::elect_leaders::without_candidates;
 use dohle_controller::image::MetadataImage;
+use dohle_controller::topics::replication::FollowReplicas;
 use dohle_host::clock::monotonic_clock;
 use dohle_host::long_work;
 use dohle_host::task::spawn_blocking;
@@ -43,6 +44,8 @@ struct Elector {
     undecided: BTreeMap<TopicId, Vec<PartitionId>>,
     /// The image from which `undecided` was computed.
     checked: Option<Arc<MetadataImage>>,
+    /// The last image in which every topic had the minimum ISR that follows from its replicas.
+    followed: Option<Zxid>,
 }
 
 pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
@@ -72,6 +75,7 @@ async fn run_elections(node: &Arc<Node>, elections_due: &AtomicBool) {
             elections: Elections::begin(monotonic_clock(), &node.config(), ELECTIONS),
             undecided: BTreeMap::new(),
             checked: None,
+            followed: None,
         });
         if elections_due.swap(false, Ordering::Relaxed) {
             elector.elections.on_settled(monotonic_clock());
@@ -79,6 +83,7 @@ async fn run_elections(node: &Arc<Node>, elections_due: &AtomicBool) {
         elector.avoid_impaired_disks().await;
         elector.elect().await;
         let started = Instant::now();
+        elector.follow_replicas().await;
         elector.name_undecided();
         pause = CHECK_INTERVAL.max(started.elapsed() * PLANNING_SHARE);
     }
@@ -98,6 +103,19 @@ impl Elector {
         });
         if !changes.is_empty() {
             submit(&self.node, Command::RebalanceLeaders(0)).await;
+        }
+    }
+
+    async fn follow_replicas(&mut self) {
+        let image = self.node.metadata();
+        let settings = zab_settings::controller_settings(&self.node.config());
+        if self.followed == Some(image.applied()) {
+            return;
+        }
+        let due = || FollowReplicas::due(&image, &settings);
+        match long_work::for_partitions(image.partition_count(), due) {
+            Some(command) => submit(&self.node, command).await,
+            None => self.followed = Some(image.applied()),
         }
     }
 

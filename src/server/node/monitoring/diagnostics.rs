@@ -8,9 +8,11 @@ use serde_json::value::{RawValue, to_raw_value};
 use crate::Node;
 use crate::hooks::Hooks;
 use crate::peer_requests::{PeerRequest, QueryHandler, Sender};
+use dohle_controller::topics::replication;
 use dohle_coordinator_driver::internal_topics::missing_replicas;
 use dohle_explain::client_state::NameKind;
 use dohle_explain::diagnostics::{self, Question};
+use dohle_explain::unreplicated;
 use dohle_explain::{
     clocks, damage, internal_topics, legacy_clients, low_space, memory, refusals, slow_replicas,
     stalled_disk,
@@ -46,6 +48,7 @@ pub fn register_handlers(hooks: &mut Hooks) {
     hooks.on_query(Report::<{ internal_topics::TAG }>(|node, _| {
         json(missing_replicas(&node.cluster))
     }));
+    hooks.on_query(Report::<{ unreplicated::TAG }>(visible_unreplicated));
     hooks.on_query(Report::<{ legacy_clients::TAG }>(|node, _| {
         json(node.clients.legacy.recent(monotonic_clock()))
     }));
@@ -53,6 +56,17 @@ pub fn register_handlers(hooks: &mut Hooks) {
 
 fn json(value: impl Serialize) -> Option<Json> {
     to_raw_value(&value).ok()
+}
+
+fn visible_unreplicated(node: &Node, sender: &dyn Sender) -> Option<Json> {
+    let image = node.metadata();
+    let topics = replication::unreplicated(&image)
+        .filter(|topic| sender.may(Operation::Describe, ResourceType::Topic, topic));
+    let brokers = image.brokers().filter(|broker| broker.takes_replicas());
+    json(unreplicated::Unreplicated {
+        topics: topics.map(str::to_owned).collect(),
+        brokers: brokers.map(|broker| broker.id.0).collect(),
+    })
 }
 
 /// Returns `None`, and records the denial, if the sender may not describe the resource.

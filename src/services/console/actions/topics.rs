@@ -12,6 +12,7 @@ use super::topic_options;
 use dohle_client::{Refusal, To};
 use dohle_controller::command::{Command, ConfigEntry, CreatableTopic};
 use dohle_controller::topic_image::TopicImage;
+use dohle_controller::topics::replication;
 use dohle_pages::components::{preview_or_error, warning};
 use dohle_pages::fields::{VERSION, version_of};
 use dohle_pages::response::PageError;
@@ -46,16 +47,15 @@ pub(super) fn version(topic: &TopicImage) -> String {
 }
 
 pub(super) fn create_page(form: Form<'_>) -> Result<Markup, PageError> {
-    let config = form.viewer.state().node()?.config();
+    let node = form.viewer.state().node()?;
+    let config = node.config();
+    let factor = replication::default_factor(&node.metadata(), config.chosen_replication_factor());
     let hint = |option: &str, value: i32| match form.viewer.may_describe_configs_of_cluster() {
         true => format!("Default: {value}"),
         false => format!("Default: the broker's {option}"),
     };
     let partitions_hint = hint("num.partitions", config.num_partitions);
-    let replicas_hint = hint(
-        "default.replication.factor",
-        config.default_replication_factor,
-    );
+    let replicas_hint = hint("default.replication.factor", factor.into());
     let policies = [
         ("", "Broker default"),
         ("delete", "Delete old records"),

@@ -21,7 +21,6 @@ mod findings;
 mod forgotten_producers;
 mod groups;
 mod http;
-mod imported;
 mod key_comparison;
 mod lifecycle;
 mod memory;
@@ -315,7 +314,6 @@ async fn supervise(service: ClusterLinks, node: Arc<Node>, mut shutdown: watch::
     let mut running: SmallMap<String, Running> = SmallMap::new();
     let (supervisor, mut always) = (node.supervisor(), JoinSet::new());
     always.spawn(supervisor.until_shutdown("link-sealing", sealing::run(Arc::clone(&node))));
-    always.spawn(supervisor.until_shutdown("link-imports", imported::run(Arc::clone(&node))));
     loop {
         let image = node.metadata();
         let links = image.links();

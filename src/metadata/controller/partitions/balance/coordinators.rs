@@ -16,6 +16,7 @@ use crate::image::MetadataImage;
 use crate::image::delta::ConfigResource;
 use crate::image::topic_image::PartitionState;
 use crate::records::ConfigResourceType;
+use crate::topics::replication;
 use dohle_base::config::BrokerConfig;
 use dohle_base::internal_topics::{self, InternalTopic};
 use dohle_base::small_map::SmallMap;
@@ -35,8 +36,21 @@ fn is_managed(image: &MetadataImage, name: &str) -> bool {
     managed(image).any(|topic| topic.name == name)
 }
 
-/// The next step toward the configured replication of the internal topics.
+/// The next step toward the intended replication of all topics. The internal ones come first.
 pub fn grow(image: &MetadataImage, config: &BrokerConfig, max_moves: usize) -> Option<Command> {
+    let internal = config
+        .auto_rebalance_enable
+        .then(|| grow_internal(image, config, max_moves));
+    internal
+        .flatten()
+        .or_else(|| replication::add_replicas(image, max_moves))
+}
+
+fn grow_internal(
+    image: &MetadataImage,
+    config: &BrokerConfig,
+    max_moves: usize,
+) -> Option<Command> {
     let layouts = || managed(image).map(|topic| (topic.name, (topic.layout)(config)));
     let wanted = layouts().map(|(name, layout)| (name, layout.replication_factor));
     missing_copies(image, &wanted.collect::<Vec<_>>(), max_moves).or_else(|| {
@@ -83,6 +97,9 @@ pub fn missing_copies(
     };
     let (limited, unlimited) = (image.brokers.keys().map(limit).collect(), SmallMap::new());
     for (name, factor) in wanted {
+        if lacking.len() >= max_moves {
+            break;
+        }
         let count = image.topic(name).map_or(0, |topic| topic.partition_count());
         let limits = if capacity::is_exempt(name, count) {
             &unlimited

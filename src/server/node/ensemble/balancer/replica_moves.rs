@@ -68,19 +68,19 @@ impl Driver<'_> {
         let (image, config) = (self.node.metadata(), self.node.config());
         let timeout = Duration::from_millis(config.auto_rebalance_broker_gone_ms.unsigned_abs());
         let gone = self.long_fenced_brokers(&image, timeout);
-        if config.auto_rebalance_enable {
-            let max_moves = usize::try_from(config.auto_rebalance_partitions_at_once).unwrap_or(1);
-            if let Some(command) = grow(&image, &config, max_moves) {
-                submit(self.node, command).await;
-                // A rebalance waits for the new replicas, but a repair does not.
-                let has_started = !self.node.metadata().shows_the_same_as(&image);
-                if has_started && gone.is_empty() && steps::task(&image, &gone, false).is_none() {
-                    return CHECK_INTERVAL;
-                }
+        let max_moves = usize::try_from(config.auto_rebalance_partitions_at_once).unwrap_or(1);
+        if let Some(command) = grow(&image, &config, max_moves) {
+            submit(self.node, command).await;
+            // A rebalance waits for the new replicas, but a repair does not.
+            let has_started = !self.node.metadata().shows_the_same_as(&image);
+            if has_started && gone.is_empty() && steps::task(&image, &gone, false).is_none() {
+                return CHECK_INTERVAL;
             }
-            if let Some(command) = mark_unsettled(&image, &gone) {
-                submit(self.node, command).await;
-            }
+        }
+        if config.auto_rebalance_enable
+            && let Some(command) = mark_unsettled(&image, &gone)
+        {
+            submit(self.node, command).await;
         }
         let Some((actions, overview, took)) =
             self.step(gone).await.filter(|_| self.is_controller())

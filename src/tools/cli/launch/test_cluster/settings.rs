@@ -141,8 +141,6 @@ impl Settings {
     pub(super) fn builder(&self) -> Result<EmbeddedBuilder, String> {
         let mut builder = Embedded::builder()
             .brokers(self.brokers)
-            .set("default.replication.factor", self.brokers.min(3))
-            .set("min.insync.replicas", if self.brokers < 3 { 1 } else { 2 })
             .set("security.inter.broker.protocol", self.protocol());
         if self.brokers > 1 {
             builder = builder.set("ensemble.secret", random_secret());
