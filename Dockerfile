@@ -1,4 +1,4 @@
-# One binary in a small image: docker build -t dohle . && docker run -p 9092:9092 -v dohle:/data dohle
+# One binary in a small image: docker build -t dohle . && docker run -p 127.0.0.1:9092:9092 -v dohle:/data dohle
 # For another architecture, add --platform linux/arm64 or linux/amd64. The compiler still runs natively; for Podman, see packages/README.md.
 # Needs BuildKit or Podman. Docker's legacy builder supports neither $BUILDPLATFORM nor cache mounts: install the buildx plug-in.
 FROM --platform=$BUILDPLATFORM rust:1.95-bookworm AS build

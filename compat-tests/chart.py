@@ -33,7 +33,7 @@ GROUPS = {"apps": ["StatefulSet"], "policy": ["PodDisruptionBudget"], "monitorin
 GROUPS |= {"networking.k8s.io": ["NetworkPolicy"], "cert-manager.io": ["Certificate"], "batch": ["Job"]}
 GROUPS["admissionregistration.k8s.io"] = ["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"]
 KINDS = {f"/apis/{group}/v1": kinds for group, kinds in GROUPS.items()}
-KINDS["/api/v1"] = ["Secret", "Service", "ServiceAccount", "ConfigMap", "PersistentVolumeClaim", "Pod"]
+KINDS["/api/v1"] = ["Secret", "Service", "ServiceAccount", "PersistentVolumeClaim", "Pod"]
 # The objects that the mock returns, by path.
 installed = {}
 
@@ -121,6 +121,45 @@ def test_only_a_new_installation_gets_a_console_login_by_default() -> None:
     del installed[service]["metadata"]["annotations"]
     assert "KAFKA_CONSOLE_PASSWORD" not in str(render()) and "KAFKA_CONSOLE_PASSWORD" in str(render("console.login=true"))
     installed.clear()
+
+
+def test_only_a_new_installation_gets_a_network_policy_by_default() -> None:
+    first, service = render(), "/api/v1/namespaces/default/services/dohle-brokers"
+    assert [rule["from"] for rule in one(first, "NetworkPolicy")["spec"]["ingress"][1:]] == [[{"podSelector": {}}]] * 2
+    assert "prometheus" in str(one(render(MONITORED), "NetworkPolicy")["spec"]["ingress"][2])
+    assert "prometheus" not in str(one(render(f"{MONITORED},networkPolicy.clients[0].ipBlock.cidr=10.0.0.0/8"), "NetworkPolicy"))
+    installed[service] = pods.of_kind(first, "Service")["dohle-brokers"]
+    assert pods.of_kind(render(), "NetworkPolicy") and not pods.of_kind(render("networkPolicy.enabled=false"), "NetworkPolicy")
+    del installed[service]["metadata"]["annotations"]["dohle/networkPolicy"]
+    assert not pods.of_kind(render(), "NetworkPolicy")
+    installed.clear()
+
+
+def test_prometheus_gets_the_metrics_token() -> None:
+    def credentials(values: str) -> tuple:
+        objects = render(f"{MONITORED},{values}")
+        variables = one(objects, "StatefulSet")["spec"]["template"]["spec"]["containers"][0]["env"]
+        sources = [each["valueFrom"]["secretKeyRef"] for each in variables if each["name"] == "KAFKA_HTTP_METRICS_TOKEN"]
+        return one(objects, "ServiceMonitor")["spec"]["endpoints"][0].get("authorization"), sources
+
+    key = {"name": "dohle", "key": "metrics-token"}
+    for values in SECURE, r"options.http\.metrics\.login\.required=true":
+        assert credentials(values) == ({"credentials": key}, [key | {"optional": False}])
+        assert "metrics-token" in one(render(values), "Secret")["data"]
+    assert credentials(f"{SECURE},monitoring.endpoint.basicAuth.username.key=u") == (None, [key | {"optional": True}])
+    assert credentials("brokers=3") == credentials(rf"{SECURE},options.http\.metrics\.login\.required=false") == (None, [])
+
+
+def test_the_preflight_mounts_no_claim() -> None:
+    job = pods.of_kind(render(f"{SECURE},storage.journal.size=2Gi,rollout.preflight=true"), "Job")["dohle-preflight"]
+    pod = job["spec"]["template"]["spec"]
+    assert [mount["name"] for mount in pod["containers"][0]["volumeMounts"]] == [volume["name"] for volume in pod["volumes"]] == ["config"]
+
+
+def test_the_manifest_has_a_network_policy_and_a_console_login() -> None:
+    objects = pods.load((ROOT / "config/kubernetes/dohle.yaml").read_text())
+    pods.validate(objects, pods.OLDEST_AND_NEWEST)
+    assert one(objects, "NetworkPolicy") and "KAFKA_CONSOLE_PASSWORD" in str(one(objects, "StatefulSet"))
 
 
 def test_objects_match_the_schemas():

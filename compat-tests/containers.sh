@@ -234,7 +234,7 @@ part_bitnami() {
     sed -n '/^## Bitnami/,/^```$/p' "$root/docs/containers.md" | sed '1,/^```sh/d; $d; s/^docker run /podman run --pull=never /' >manual.sh
     container=$(bash -e manual.sh)
     await podman exec "$container" /etc/kafka/docker/run health
-    there_and_back "${login[@]}" -X sasl.password=alice-secret || die "the user of kafka_jaas.conf cannot log in"
+    there_and_back "${login[@]}" -X "sasl.password=$(cat alice.password)" || die "the user of kafka_jaas.conf cannot log in"
     ! "${login[@]}" -X sasl.password=wrong -L -m 2 &>/dev/null || die "a wrong password was accepted"
     podman stop "$container" >/dev/null
     podman start "$container" >/dev/null
@@ -266,8 +266,6 @@ example() {
     shift 2
     while [ "$1" != -- ]; do here+=("$1") && shift; done
     shift
-    # What the file's own head says, but for the last command, which is this one.
-    sed -n '/docker compose/d; s/^#   //p' "$file" | bash -e 2>/dev/null
     "${compose[@]}" up --detach &>"$work/compose.log" || die "$(cat "$work/compose.log")"
     has_all() { [ "$(kcat "${here[@]}" -L | grep -c '^  broker ')" = "$brokers" ]; }
     await has_all
@@ -287,7 +285,11 @@ part_compose() {
     cd "$work/tree"
     example config/compose/one.yaml 1 -b localhost:9092 -- -b kafka:9092
     example config/compose/three.yaml 3 -b localhost:9092 -- -b kafka-1:9092
-    local login=(-X security.protocol=SASL_SSL -X sasl.mechanism=SCRAM-SHA-256 -X sasl.username=admin -X sasl.password=admin-secret)
+    # Runs the commands at the top of the file, except the last.
+    sed -n '/docker compose/d; s/^#   //p' config/compose/tls.yaml | bash -e 2>/dev/null
+    local password
+    password=$(sed 's/.*password=//; s/]$//' config/compose/secrets/first-users)
+    local login=(-X security.protocol=SASL_SSL -X sasl.mechanism=SCRAM-SHA-256 -X sasl.username=admin -X "sasl.password=$password")
     local pem=config/compose/secrets/server.pem
     example config/compose/tls.yaml 1 -b localhost:9093 "${login[@]}" -X "ssl.ca.location=$pem" \
         -- -b kafka:9093 "${login[@]}" -X "ssl.ca.location=/$pem"

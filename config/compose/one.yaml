@@ -5,7 +5,7 @@
 services:
   kafka:
     image: dohle
-    ports: ["9092:9092", "127.0.0.1:9404:9404"]
+    ports: ["127.0.0.1:9092:9092", "127.0.0.1:9404:9404"]
     # Optional: topics to create, as NAME:PARTITIONS:REPLICAS:CONFIG=VALUE.
     # environment:
     #   KAFKA_CREATE_TOPICS: "orders:6:1:retention.ms=7d,prices:1:1:compact"

@@ -14,17 +14,17 @@ services:
   kafka-1:
     image: dohle
     environment: {<<: *options, KAFKA_NODE_ID: 1, KAFKA_LISTENERS: "PLAINTEXT://:9092"}
-    ports: ["9092:9092", "127.0.0.1:9404:9404"]
+    ports: ["127.0.0.1:9092:9092", "127.0.0.1:9404:9404"]
     volumes: ["data-1:/data"]
   kafka-2:
     image: dohle
     environment: {<<: *options, KAFKA_NODE_ID: 2, KAFKA_LISTENERS: "PLAINTEXT://:9093"}
-    ports: ["9093:9093"]
+    ports: ["127.0.0.1:9093:9093"]
     volumes: ["data-2:/data"]
   kafka-3:
     image: dohle
     environment: {<<: *options, KAFKA_NODE_ID: 3, KAFKA_LISTENERS: "PLAINTEXT://:9094"}
-    ports: ["9094:9094"]
+    ports: ["127.0.0.1:9094:9094"]
     volumes: ["data-3:/data"]
 volumes:
   data-1:

@@ -1,6 +1,6 @@
-# Three brokers with one disk each. Applications in the cluster connect to dohle:9092.
+# Three brokers with one disk each. Applications in the same namespace connect to dohle:9092. The console's user is admin.
 #
-#   kubectl create secret generic dohle --from-literal=ensemble="$(head -c 32 /dev/urandom | base64)"
+#   kubectl create secret generic dohle --from-literal=ensemble="$(openssl rand -hex 32)" --from-literal=console-password="$(openssl rand -hex 16)"
 #   kubectl apply -f config/kubernetes/dohle.yaml
 apiVersion: v1
 kind: Service
@@ -28,6 +28,23 @@ spec:
     - {name: kafka, port: 9092}
     - {name: ensemble, port: 9192}
     - {name: http, port: 9404}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: dohle
+spec:
+  podSelector:
+    matchLabels: {app: dohle}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {app: dohle}
+    # Every pod in this namespace. Add a namespaceSelector for applications, or for Prometheus, in another one.
+    - ports: [{port: 9092}, {port: 9404}]
+      from:
+        - podSelector: {}
 ---
 # Nodes are drained one at a time.
 apiVersion: policy/v1
@@ -91,6 +108,8 @@ spec:
             - {name: KAFKA_ENSEMBLE_LISTENER, value: ":9192"}
             - name: KAFKA_ENSEMBLE_SECRET
               valueFrom: {secretKeyRef: {name: dohle, key: ensemble}}
+            - name: KAFKA_CONSOLE_PASSWORD
+              valueFrom: {secretKeyRef: {name: dohle, key: console-password}}
             - {name: KAFKA_DEFAULT_REPLICATION_FACTOR, value: "3"}
             - {name: KAFKA_MIN_INSYNC_REPLICAS, value: "2"}
           ports:

@@ -104,7 +104,7 @@ kubectl() {
 part_kubernetes() {
     local kcat=(beside -b "dohle-0.dohle-brokers:9092,dohle-1.dohle-brokers:9092" -t t) pod
     reset_pods
-    create_secret dohle --from-literal=ensemble=a-secret-of-the-test
+    create_secret dohle --from-literal=ensemble=a-secret-of-the-test --from-literal=console-password=another-secret
     roll_out config/kubernetes/dohle.yaml
     echo kept | "${kcat[@]}" -P
     # A rolling update in which each pod also loses its disk. In the end only copies of the record are left.

@@ -53,7 +53,8 @@ env: []
 # The names of Secrets to mount at /etc/dohle-secrets/NAME, such as a Kerberos keytab.
 secretMounts: []
 
-# A Secret with the key `ensemble`, and a key `password-NAME` for each user or else `console-password`. If unset, the chart generates one.
+# A Secret with the key `ensemble`. With users, it also has `metrics-token` and a key `password-NAME` for each; without, `console-password`.
+# If unset, the chart generates one.
 existingSecret: ""
 
 # The credentials of the peer connections between brokers. See "Change the peer credentials".
@@ -100,10 +101,12 @@ console:
 
 # The lists have the format of a NetworkPolicy's `from`.
 networkPolicy:
-  enabled: false
+  # On for new installations.
+  enabled: null
   # Port 9092. Defaults to all pods in the release's namespace.
   clients: []
   # Port 9404: metrics, the schema registry and the console. Defaults to `clients`.
+  # If both lists are empty, monitoring.serviceMonitor also admits the Prometheus pods of every namespace.
   httpClients: []
   # Port 9094. Defaults to all addresses.
   externalClients: []
@@ -144,7 +147,7 @@ monitoring:
   alerts: false
   # The labels by which your Prometheus selects these objects.
   labels: {}
-  # Additional fields of the ServiceMonitor's endpoint, such as interval, scheme, tlsConfig and basicAuth.
+  # Additional fields of the ServiceMonitor's endpoint, such as interval, scheme and tlsConfig. Credentials here replace `metrics-token`.
   endpoint: {}
 
 # Added to each broker's pod, in the formats of Kubernetes. The mounts belong to the broker's container.

@@ -55,8 +55,18 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{ if and .features.login (not .Values.auth.users) }}true{{ end }}
 {{- end -}}
 
+{{- define "dohle.metricsNeedLogin" -}}
+{{ if eq (dig "http.metrics.login.required" (not (empty .Values.auth.users)) .Values.options | toString) "true" }}true{{ end }}
+{{- end -}}
+
+{{/* Whether the ServiceMonitor sends the key metrics-token. Credentials in monitoring.endpoint replace it. */}}
+{{- define "dohle.scrapesWithToken" -}}
+{{- $own := pick (.Values.monitoring.endpoint | default dict) "authorization" "basicAuth" "bearerTokenFile" "bearerTokenSecret" "oauth2" -}}
+{{ if and .Values.monitoring.serviceMonitor (include "dohle.metricsNeedLogin" .) (not $own) }}true{{ end }}
+{{- end -}}
+
 {{- define "dohle.secretKeys" -}}
-{{ include "dohle.peerSecretKeys" . }}{{ range .Values.auth.users }} password-{{ . }}{{ end }}{{ if include "dohle.hasConsolePassword" . }} console-password{{ end }}
+{{ include "dohle.peerSecretKeys" . }}{{ range .Values.auth.users }} password-{{ . }}{{ end }}{{ if include "dohle.hasConsolePassword" . }} console-password{{ end }}{{ if include "dohle.metricsNeedLogin" . }} metrics-token{{ end }}
 {{- end -}}
 
 {{/* The limit of pre-stop.sh. Off by default with sidecars, because one that ignores SIGTERM would run for the whole grace period. */}}
@@ -124,7 +134,7 @@ INTERNAL://:9092{{ if .Values.external.type }},EXTERNAL://:9094{{ end }}
   {{- $_ := set $options "replica.selector.class" "org.apache.kafka.common.replica.RackAwareReplicaSelector" -}}
 {{- end -}}
 {{- range $name, $value := .Values.options -}}
-  {{- if or (hasKey $fixed $name) (has $name (list "node.id" "advertised.listeners" "ensemble.secret" "ensemble.secret.alternate" "sasl.enabled.mechanisms" "console.password" "declared.users" "declared.acls" "declared.quotas")) -}}
+  {{- if or (hasKey $fixed $name) (has $name (list "node.id" "advertised.listeners" "ensemble.secret" "ensemble.secret.alternate" "sasl.enabled.mechanisms" "console.password" "http.metrics.token" "declared.users" "declared.acls" "declared.quotas")) -}}
     {{- fail (printf "options: the chart sets %s; remove the option and use the chart's values" $name) -}}
   {{- end -}}
   {{- if kindIs "map" $value -}}

@@ -18,12 +18,12 @@ Reads the installed release once, and adds the results to the context. Every tem
   {{- /* The Service records the choices, because the StatefulSet is deleted to grow the volumes. */ -}}
   {{- $service := lookup "v1" "Service" .Release.Namespace (printf "%s-brokers" $name) -}}
   {{- $recorded := dig "metadata" "annotations" dict $service -}}
-  {{- /* Offline, earlier charts required existingSecret, so values that set it may belong to an existing installation. */ -}}
+  {{- /* Offline, values that set existingSecret count as an existing installation. */ -}}
   {{- $isNew := empty (ternary .Values.existingSecret $service (empty $list)) -}}
   {{- /* The guard needs cluster-wide permissions, which a template cannot test for. It is the default only where rollout-checks.yaml cannot run. */ -}}
-  {{- $defaults := dict "login" $isNew "manageUsers" $isNew "guard" (and $isNew (empty $list) (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version)) -}}
+  {{- $defaults := dict "login" $isNew "manageUsers" $isNew "networkPolicy" $isNew "guard" (and $isNew (empty $list) (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version)) -}}
   {{- $features := dict -}}
-  {{- range $feature, $value := dict "guard" (.Values.rollout).guard "login" (.Values.console).login "manageUsers" .Values.auth.manageUsers -}}
+  {{- range $feature, $value := dict "guard" (.Values.rollout).guard "login" (.Values.console).login "manageUsers" .Values.auth.manageUsers "networkPolicy" (.Values.networkPolicy).enabled -}}
     {{- $default := or (get $defaults $feature) (eq (get $recorded (printf "dohle/%s" $feature)) "true") -}}
     {{- $_ := set $features $feature (ternary $value $default (kindIs "bool" $value)) -}}
   {{- end -}}

@@ -95,13 +95,16 @@ spec:
         - {name: KAFKA_DECLARED_USERS, value: {{ join "," $users | quote }}}
         {{- end }}
         {{- end }}
-        {{- /* An older image ignores an unknown variable, but would reject an unknown option in the file. */}}
         - {name: KAFKA_DECLARED_ACLS, value: {{ join ";" .Values.auth.acls | default "none" | quote }}}
         - {name: KAFKA_DECLARED_QUOTAS, value: {{ join ";" .Values.quotas | default "none" | quote }}}
         {{- /* Offline, the key alone enables the login, so a move to existingSecret does not open the console. */}}
         {{- if or (include "dohle.hasConsolePassword" .) (not (or .online .Values.auth.users (kindIs "bool" (.Values.console).login))) }}
         - name: KAFKA_CONSOLE_PASSWORD
           valueFrom: {secretKeyRef: {name: {{ quote $secret }}, key: console-password, optional: true}}
+        {{- end }}
+        {{- if include "dohle.metricsNeedLogin" . }}
+        - name: KAFKA_HTTP_METRICS_TOKEN
+          valueFrom: {secretKeyRef: {name: {{ quote $secret }}, key: metrics-token, optional: {{ not (include "dohle.scrapesWithToken" .) }}}}
         {{- end }}
         {{- range .Values.env }}
         - {{ toJson . }}

@@ -86,7 +86,7 @@
   {{- if ne (get $installed "dohle/protocol") (include "dohle.protocol" $) -}}
     {{- fail "a rolling update cannot turn TLS or authentication on or off; uninstall and reinstall the release, which keeps the data" -}}
   {{- end -}}
-  {{- if ne (get $installed "dohle/storage-size" | default $.Values.storage.size) $.Values.storage.size -}}
+  {{- if ne (get $installed "dohle/storage-size") $.Values.storage.size -}}
     {{- fail (printf "a StatefulSet's volume size cannot change; enlarge the claims, run `kubectl delete statefulset %s --cascade=orphan`, and upgrade again" $name) -}}
   {{- end -}}
   {{- if ne (get $installed "dohle/journal-size") (($.Values.storage.journal).size | default "") -}}

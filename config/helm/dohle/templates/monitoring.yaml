@@ -13,6 +13,9 @@ spec:
       app.kubernetes.io/component: brokers
   endpoints:
     - port: http
+      {{- if include "dohle.scrapesWithToken" . }}
+      authorization: {credentials: {name: {{ .Values.existingSecret | default $name | quote }}, key: metrics-token}}
+      {{- end }}
       {{- with .Values.monitoring.endpoint }}
       {{- toYaml . | nindent 6 }}
       {{- end }}

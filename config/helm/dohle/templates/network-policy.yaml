@@ -1,5 +1,13 @@
-{{- if (.Values.networkPolicy).enabled }}
-{{- $clients := .Values.networkPolicy.clients | default (list (dict "podSelector" dict)) }}
+{{- include "dohle.inspect" . }}
+{{- if .features.networkPolicy }}
+{{- $values := .Values.networkPolicy | default dict }}
+{{- $clients := $values.clients | default (list (dict "podSelector" dict)) }}
+{{- $httpClients := $values.httpClients | default $clients }}
+{{- /* Prometheus usually runs in another namespace. Its operator sets these labels. */}}
+{{- if and .Values.monitoring.serviceMonitor (not (or $values.clients $values.httpClients)) }}
+  {{- $isPrometheus := dict "key" "app.kubernetes.io/name" "operator" "In" "values" (list "prometheus" "prometheus-agent") }}
+  {{- $httpClients = append $httpClients (dict "namespaceSelector" dict "podSelector" (dict "matchExpressions" (list $isPrometheus))) }}
+{{- end }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -16,10 +24,10 @@ spec:
     - ports: [{port: 9092}]
       from: {{ toJson $clients }}
     - ports: [{port: 9404}]
-      from: {{ .Values.networkPolicy.httpClients | default $clients | toJson }}
+      from: {{ toJson $httpClients }}
     {{- if .Values.external.type }}
     - ports: [{port: 9094}]
-      {{- with .Values.networkPolicy.externalClients }}
+      {{- with $values.externalClients }}
       from: {{ toJson . }}
       {{- end }}
     {{- end }}

@@ -9,12 +9,12 @@
 {{- $name := include "dohle.name" . }}
 {{- $pod := include "dohle.pod" . | fromYaml }}
 {{- $broker := first $pod.spec.containers }}
-{{- /* The Job has no pod index, zone, data or certificate, and a new user's password does not exist yet. */}}
+{{- /* The Job has no pod index, zone, claims or certificate, and a new password or token does not exist yet. */}}
 {{- $env := list }}
 {{- range $broker.env }}
   {{- if has .name (list "KAFKA_NODE_ID" "KAFKA_BROKER_RACK") }}
     {{- $env = append $env (dict "name" .name "value" "0") }}
-  {{- else if regexMatch "^(KAFKA_ENSEMBLE_SECRET(_ALTERNATE)?|PASSWORD_[0-9]+|KAFKA_SSL_KEYSTORE_(KEY|CERTIFICATE_CHAIN)_FILE)$" .name }}
+  {{- else if regexMatch "^(KAFKA_ENSEMBLE_SECRET(_ALTERNATE)?|KAFKA_HTTP_METRICS_TOKEN|PASSWORD_[0-9]+|KAFKA_SSL_KEYSTORE_(KEY|CERTIFICATE_CHAIN)_FILE)$" .name }}
     {{- $env = append $env (dict "name" (trimSuffix "_FILE" .name) "value" "placeholder-for-the-preflight-check") }}
   {{- else }}
     {{- $env = append $env . }}
@@ -53,16 +53,17 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           env: {{ toJson $env }}
           envFrom: {{ $broker.envFrom | default list | toJson }}
+          {{- /* A mount without a volume here belongs to a claim of the StatefulSet. */}}
+          {{- $volumes := dict }}
+          {{- range $pod.spec.volumes }}{{ if ne .name "tls" }}{{ $_ := set $volumes .name . }}{{ end }}{{ end }}
           volumeMounts:
             {{- range $broker.volumeMounts }}
-            {{- if not (has .name (list "data" "tls")) }}
+            {{- if hasKey $volumes .name }}
             - {{ toJson . }}
             {{- end }}
             {{- end }}
       volumes:
-        {{- range $pod.spec.volumes }}
-        {{- if ne .name "tls" }}
+        {{- range $volumes }}
         - {{ toJson . }}
-        {{- end }}
         {{- end }}
 {{- end }}

@@ -25,7 +25,8 @@
 
   {{- $secret := .Values.existingSecret | default $name -}}
   {{- $data := (lookup "v1" "Secret" .Release.Namespace $secret).data | default dict -}}
-  {{- range without (include "dohle.secretKeys" . | splitList " ") "console-password" -}}
+  {{- $optional := ternary "" "metrics-token" (not (empty (include "dohle.scrapesWithToken" .))) -}}
+  {{- range without (include "dohle.secretKeys" . | splitList " ") "console-password" $optional -}}
     {{- if and $.Values.existingSecret (not (regexMatch (ternary "." "^\\s*[^,;\\s]+\\s*$" (hasPrefix "ensemble" .)) (get $data . | b64dec))) -}}
       {{- fail (printf "the Secret %s lacks a valid key %s; add it before the upgrade, without commas, semicolons or spaces" $secret .) -}}
     {{- end -}}
@@ -59,7 +60,7 @@
     {{- end -}}
     {{- /* checks.yaml rejects turning TLS on or off with the values in tls. A single node has no peers. */ -}}
     {{- $options := dig "metadata" "annotations" "dohle/options" "" $pod -}}
-    {{- if and $options (gt (max (int $.Values.brokers) (len $.pods)) 1) (not (include "dohle.tlsSecret" $)) (not (contains `"ssl.truststore.location" = "/etc/dohle-tls/` $options)) -}}
+    {{- if and (gt (max (int $.Values.brokers) (len $.pods)) 1) (not (include "dohle.tlsSecret" $)) (not (contains `"ssl.truststore.location" = "/etc/dohle-tls/` $options)) -}}
       {{- if not (has (sub $tlsStep (include "dohle.peerTlsStep" $options) | toString) (list "-1" "0" "1")) -}}
         {{- fail (printf "%s and the new pods would disagree about TLS for peer connections; change peers.tlsMode one step at a time, in the order allow, prefer, require or its reverse, and let each rollout finish" $podName) -}}
       {{- end -}}
