@@ -1,4 +1,4 @@
-//! Hides the credentials in URLs, such as `https://user:secret@host`, wherever an option's value is shown or logged.
+//! Hides the credentials in URLs, such as `https://user:secret@host` or `https://host?sig=secret`, wherever an option's value is shown or logged.
 
 /// Splits a comma-separated list of URLs. A password may contain commas, so most commas are not separators.
 fn urls(list: &str) -> impl Iterator<Item = &str> {
@@ -40,21 +40,37 @@ fn scheme(url: &str) -> Option<&str> {
     is_word.then_some(scheme)
 }
 
-/// Masks a URL or a list of URLs. Everything up to the last `@` is hidden, because a password may contain an unescaped `/` or `@`.
+/// Masks a URL or a list of URLs.
 pub fn hide(list: &str) -> String {
-    let hide_one = |url: &str| match url.rsplit_once('@') {
-        Some((head, rest)) if !url.trim_start().starts_with("file:") => match scheme(head) {
-            Some(scheme) => format!("{scheme}://[hidden]@{rest}"),
-            None => format!("[hidden]@{rest}"),
-        },
-        _ => url.to_owned(),
-    };
     urls(list).map(hide_one).collect::<Vec<_>>().join(",")
+}
+
+/// Everything up to the last `@` is hidden, because a password may contain an unescaped `/` or `@`. So is the query.
+fn hide_one(url: &str) -> String {
+    if url.trim_start().starts_with("file:") {
+        return url.to_owned();
+    }
+    let Some((head, rest)) = url.rsplit_once('@') else {
+        return without_query(url);
+    };
+    let start = scheme(head).map_or_else(String::new, |scheme| format!("{scheme}://"));
+    // If a `?` precedes the `@`, the rest may be a host or the end of a query.
+    match head.contains('?') {
+        true => format!("{start}[hidden]"),
+        false => format!("{start}[hidden]@{}", without_query(rest)),
+    }
+}
+
+fn without_query(url: &str) -> String {
+    match url.split_once('?') {
+        Some((address, _)) => format!("{address}?[hidden]"),
+        None => url.to_owned(),
+    }
 }
 
 /// The value of an option as users may see it. Options such as `ensemble.voters` contain an `@` that is not part of a URL.
 pub fn hide_in_option(name: &str, value: &str) -> String {
-    match name.ends_with(".url") {
+    match name.ends_with(".url") || name.ends_with(".endpoint") {
         true => hide(value),
         false => value.to_owned(),
     }
@@ -80,6 +96,15 @@ mod tests {
             ("https://host:1/keys", "https://host:1/keys"),
             ("https://a:hunter2@host/keys", "https://[hidden]@host/keys"),
             ("https://a:hun/t@e,r2@host", "https://[hidden]@host"),
+            (
+                "https://host/keys?sig=hunter2",
+                "https://host/keys?[hidden]",
+            ),
+            (
+                "https://a:b@host?sig=hunter2",
+                "https://[hidden]@host?[hidden]",
+            ),
+            ("https://host?by=a@b&sig=hunter2", "https://[hidden]"),
             ("htps://hunter2@host", "htps://[hidden]@host"),
             ("http://a:hunter2,x://y@host", "http://[hidden]@host"),
             ("http://a:12,file://y@host", "http://[hidden]@host"),
@@ -106,6 +131,10 @@ mod tests {
         let voters = "1@a:1,2@b:1";
         assert_eq!(hide_in_option("ensemble.voters", voters), voters);
         assert_eq!(hide_in_option("a.url", "a:b@c"), "[hidden]@c");
+        assert_eq!(
+            hide_in_option("a.endpoint", "http://c?d"),
+            "http://c?[hidden]"
+        );
         assert_eq!(find(voters).count(), 0);
         let found: Vec<&str> = find("a.url=http://a:b@one,http://c@two").collect();
         assert_eq!(found, ["a:b", "c"]);

@@ -36,15 +36,6 @@ const HARMLESS_PARAMETERS: [&str; 16] = [
     "topics",
 ];
 
-/// Removes the user information and the query from URLs.
-fn without_credentials(text: &str) -> String {
-    let text = url_credentials::hide(text);
-    match text.split_once('?') {
-        Some((url, _)) => format!("{url}?{HIDDEN}"),
-        None => text,
-    }
-}
-
 /// Hides anything after `=` or whitespace in a config name, because a user who mistypes a command can send `name=secret` as the name.
 pub fn config_name(name: &str) -> String {
     match name.split_once(|c: char| c == '=' || c.is_whitespace()) {
@@ -74,7 +65,7 @@ pub fn config_value(name: &str, value: &str) -> String {
     if !is_shown {
         HIDDEN.to_owned()
     } else if name.ends_with(".url") || value.contains("://") {
-        without_credentials(value)
+        url_credentials::hide(value)
     } else {
         value.to_owned()
     }
@@ -83,7 +74,7 @@ pub fn config_value(name: &str, value: &str) -> String {
 /// The entry for a query parameter of an HTTP request.
 pub(crate) fn parameter(name: &str, value: &str) -> Value {
     let value = match name {
-        "from" => without_credentials(value),
+        "from" => url_credentials::hide(value),
         _ if HARMLESS_PARAMETERS.contains(&name) => value.to_owned(),
         _ => HIDDEN.to_owned(),
     };
