@@ -572,6 +572,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: a, link: old}
             exp_annotations: {summary: "Cluster link old is failing on a: run dohle explain"}
+  - name: GroupSkippedRecords
+    interval: 1m
+    input_series:
+      - {series: 'dohle_group_skipped_records{instance="a",group="g",topic="t",partition="0"}', values: '_x6 40x20'}
+      - {series: 'dohle_group_skipped_records{instance="a",group="before-a-marker",topic="t",partition="0"}', values: '1x25'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: GroupSkippedRecords}
+      - eval_time: 7m
+        alertname: GroupSkippedRecords
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: a, group: g, topic: t}
+            exp_annotations: {summary: "Records of topic t were deleted before group g read them: run dohle explain group"}
   - name: Tables with a new committer or a first commit
     interval: 1m
     input_series:

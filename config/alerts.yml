@@ -202,6 +202,11 @@ groups:
         expr: increase(dohle_dead_letters_total{result="lost"}[1h]) > 0 or (dohle_dead_letters_total{result="lost"} > 0 and ignoring (result) time() - process_start_time_seconds < 3600)
         labels: {severity: ticket}
         annotations: {summary: "{{ $labels.instance }} could not write records to a share group's dead letter queue: read its log"}
+      - alert: GroupSkippedRecords
+        # A group that has read everything can be one offset behind, because some clients do not commit past a transaction marker.
+        expr: sum without (partition) (dohle_group_skipped_records > 1)
+        labels: {severity: ticket}
+        annotations: {summary: "Records of topic {{ $labels.topic }} were deleted before group {{ $labels.group }} read them: run dohle explain group"}
       - alert: TableFailing
         expr: dohle_table_failing > 0
         for: 5m

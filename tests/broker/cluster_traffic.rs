@@ -61,6 +61,40 @@ fn topic_row(response: &Value, name: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn deleted_records_count_as_skipped_and_not_as_lag() {
+    let broker = TestNode::start(&[
+        ("http.listen", "127.0.0.1:0"),
+        ("log.retention.ms", "-1"),
+        ("offsets.topic.num.partitions", "1"),
+    ]);
+    create(&broker, &["orders"]).await;
+    write(&broker, "orders", 0, 20).await;
+    commit(&broker, "orders", 0, 2).await;
+    let client = broker.node.client().unwrap();
+    let offsets = BTreeMap::from([(TopicPartition::new("orders", 0), 15)]);
+    let deleted = dohle_client::delete_records::delete_before(&client, &offsets);
+    deleted.await.unwrap();
+
+    for (name, value) in [("lag", 5), ("skipped_records", 13)] {
+        let labels = r#"{group="g",topic="orders",partition="0"}"#;
+        let series = format!("dohle_group_{name}{labels} {value}\n");
+        await_text(&broker, "/metrics", "", &series).await;
+    }
+    await_json(&broker, "/groups/g", &|group| group["lag"] == 5).await;
+    await_json(&broker, "/traffic", &|traffic| {
+        traffic["groups"][0]["lag"] == 5
+    })
+    .await;
+    await_text(
+        &broker,
+        "/explain/group/g",
+        "",
+        "up to 13 records were deleted",
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_partition_without_a_commit_makes_the_lag_unknown() {
     let broker = TestNode::start(&[
         ("http.listen", "127.0.0.1:0"),

@@ -45,7 +45,7 @@ pub use declared_access::differing_declarations;
 pub use disk::disk_summary;
 pub use disk::{disks, probe_disks, probe_troubled_disks, troubled_disks};
 pub use gaps::with_gaps;
-pub use group::{LOOK_FOR, any_group, group, log_starts, with_offset_errors};
+pub use group::{LOOK_FOR, any_group, group, with_offset_errors};
 pub use internal_topics::missing_replicas;
 pub use legacy_clients::{legacy_clients, legacy_clients_on};
 pub use low_space::with_low_space;

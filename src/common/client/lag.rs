@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
-pub use dohle_explain::lag::{Lag, partition_lag};
+pub use dohle_explain::lag::{Lag, partition_lag, skipped_records};
 
 use crate::facts::soon;
 use crate::{Client, ClientError, Group, ListedGroup, Reads, Refusal, To, When};
@@ -29,6 +29,8 @@ pub struct PartitionLag {
     /// `None` if the partition has no leader, or its leader did not respond.
     pub end: Option<i64>,
     pub lag: Option<u64>,
+    /// The records between the committed offset and the log start offset, which `lag` omits.
+    pub skipped: u64,
 }
 
 pub type PartitionLags = BTreeMap<TopicPartition, PartitionLag>;
@@ -191,6 +193,7 @@ async fn share_offsets(
                     offset: has_offset.then_some(one.start_offset),
                     end: None,
                     lag: u64::try_from(one.lag).ok().filter(|_| has_offset),
+                    skipped: 0,
                 };
                 let partition = TopicPartition::new(topic_name.clone(), one.partition_index);
                 partitions.insert(partition, state);
@@ -252,24 +255,17 @@ impl LogBounds {
             topics.extend(topics_of(partitions));
         }
         let leaders = soon(leaders(client, &topics)).await.unwrap_or_default();
-        let (mut all, mut uncommitted) = (ByLeader::new(), ByLeader::new());
+        let mut all = ByLeader::new();
         for partitions in groups {
             for topic in topics_of(partitions) {
                 for (index, leader) in leaders.by_topic.get(&topic).into_iter().flatten() {
                     let partition = TopicPartition::new(Arc::clone(&topic), *index);
-                    if partitions
-                        .get(&partition)
-                        .is_none_or(|state| state.offset.is_none())
-                    {
-                        let led = uncommitted.entry(*leader).or_default();
-                        led.insert(partition.clone(), *leader);
-                    }
                     all.entry(*leader).or_default().insert(partition, *leader);
                 }
             }
         }
         let (starts, ends) = futures_util::future::join(
-            offsets(client, &uncommitted, When::Start),
+            offsets(client, &all, When::Start),
             offsets(client, &all, When::End),
         )
         .await;
@@ -294,8 +290,9 @@ impl LogBounds {
             state.end = self.ends.get(partition).copied();
             // A share group completes records out of order, so only the broker can calculate its lag.
             if reads == Reads::Partitions || state.offset.is_none() {
-                state.lag =
-                    partition_lag(state.offset, self.starts.get(partition).copied(), state.end);
+                let start = self.starts.get(partition).copied();
+                state.lag = partition_lag(state.offset, start, state.end);
+                state.skipped = skipped_records(state.offset, start);
             }
         }
         partitions

@@ -14,6 +14,8 @@ pub struct PartitionFacts {
     pub partition: TopicPartition,
     /// The committed offset in each sample, if any.
     pub committed: [Option<i64>; 2],
+    /// The current log start offset.
+    pub start: Option<i64>,
     /// The log end offset in each sample, or `None` if the partition has no leader.
     pub end: [Option<i64>; 2],
     /// The offset of the first record newer than [`RECENT_MS`], if any. A consumer may have read such records without committing yet.
@@ -63,7 +65,7 @@ const NAMED_PARTITIONS: usize = 5;
 
 impl PartitionFacts {
     fn known_lag(&self) -> Option<u64> {
-        partition_lag(self.committed[1], None, self.end[1])
+        partition_lag(self.committed[1], self.start, self.end[1])
     }
 
     /// The partition has records that a consumer had time to commit, but the group has no offset for it.
@@ -76,10 +78,7 @@ impl PartitionFacts {
 
     /// A lower bound: 0 if the lag is unknown.
     fn lag(&self) -> i64 {
-        let [_, end] = self.end;
-        let [_, committed] = self.committed;
-        end.zip(committed)
-            .map_or(0, |(end, committed)| (end - committed).max(0))
+        i64::try_from(self.known_lag().unwrap_or(0)).unwrap_or(i64::MAX)
     }
 
     /// The part of the lag that should have been committed by now.
@@ -268,14 +267,13 @@ pub fn explain_shared(facts: &GroupFacts) -> Vec<Finding> {
     findings
 }
 
-/// Reports committed offsets that are outside the log. `starts` has the log start offsets. This does not apply to a share group, whose offsets
-/// follow the start of the log.
-pub fn out_of_range(facts: &GroupFacts, starts: &BTreeMap<TopicPartition, i64>) -> Vec<Finding> {
+/// Reports committed offsets that are outside the log. This does not apply to a share group, whose offsets follow the start of the log.
+pub fn out_of_range(facts: &GroupFacts) -> Vec<Finding> {
     let (mut before, mut past, mut deleted) = (Vec::new(), Vec::new(), 0);
     for state in &facts.partitions {
         let partition = &state.partition;
-        let ([_, Some(committed)], Some(&start), [_, Some(end)]) =
-            (state.committed, starts.get(partition), state.end)
+        let ([_, Some(committed)], Some(start), [_, Some(end)]) =
+            (state.committed, state.start, state.end)
         else {
             continue;
         };

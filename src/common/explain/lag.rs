@@ -53,13 +53,24 @@ impl fmt::Display for Lag {
     }
 }
 
-/// Without a committed offset, the lag depends on the consumer's `auto.offset.reset`, so it is known only for an empty partition.
+/// The records that a group can still read. Without a committed offset, the lag depends on the consumer's `auto.offset.reset`, so it is known only for an empty partition.
 pub fn partition_lag(committed: Option<i64>, start: Option<i64>, end: Option<i64>) -> Option<u64> {
     let end = end?;
     match committed {
-        Some(committed) => Some(u64::try_from(end.saturating_sub(committed)).unwrap_or(0)),
+        Some(committed) => {
+            let next = start.map_or(committed, |start| start.max(committed));
+            Some(u64::try_from(end.saturating_sub(next)).unwrap_or(0))
+        }
         None => (end == 0 || start == Some(end)).then_some(0),
     }
+}
+
+/// The records that were deleted before the group read them.
+pub fn skipped_records(committed: Option<i64>, start: Option<i64>) -> u64 {
+    let offsets = committed.filter(|committed| *committed >= 0).zip(start);
+    offsets.map_or(0, |(committed, start)| {
+        u64::try_from(start.saturating_sub(committed)).unwrap_or(0)
+    })
 }
 
 #[cfg(test)]
@@ -71,6 +82,7 @@ mod tests {
         for (committed, start, end, expected) in [
             (Some(3), None, Some(10), Some(7)),
             (Some(12), None, Some(10), Some(0)),
+            (Some(3), Some(8), Some(10), Some(2)),
             (Some(3), Some(0), None, None),
             (None, Some(0), Some(10), None),
             (None, None, Some(10), None),

@@ -21,7 +21,7 @@ use dohle_client::{Client, When};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topic_image::PartitionState;
 use dohle_controller::topics::SHARE_GROUP_STATE;
-use dohle_explain::lag::Lag;
+use dohle_explain::lag::{Lag, partition_lag, skipped_records};
 use dohle_explain::traffic::{GroupReport, LagSample};
 use dohle_group::command::ListGroups;
 use dohle_group::share::command::{ShareReply, ShareRequest};
@@ -50,7 +50,8 @@ type Progresses = BTreeMap<(Arc<str>, Arc<str>), Progress>;
 
 #[derive(Debug, Default)]
 pub struct GroupLag {
-    /// The end offsets of partitions without an in-sync replica on this node.
+    /// The start and end offsets of partitions without an in-sync replica on this node.
+    starts: RwLock<Offsets>,
     ends: RwLock<Offsets>,
     history: Mutex<History>,
     memory: Mutex<Option<Lease>>,
@@ -140,29 +141,38 @@ impl GroupLag {
             .resize(history.size_bytes());
     }
 
-    /// The high watermark, from the local replica or the last sample. `None` if the partition has no leader or was not sampled.
-    pub fn end_of(&self, replicas: &Replicas, topic: &str, index: PartitionId) -> Option<Offset> {
+    /// The log start offset and the high watermark, from the local replica or the last sample. They are unknown if the partition has no leader or was not sampled.
+    fn bounds_of(
+        &self,
+        replicas: &Replicas,
+        topic: &str,
+        index: PartitionId,
+    ) -> (Option<i64>, Option<i64>) {
         let image = replicas.cluster.metadata();
         let state = image.partition(topic, index);
-        let state = state.filter(|state| image.is_active(state.leader))?;
+        let Some(state) = state.filter(|state| image.is_active(state.leader)) else {
+            return (None, None);
+        };
         if let Some(partition) = in_sync_replica(replicas, topic, index, state) {
-            return Some(partition.offsets().high_watermark);
+            let offsets = partition.offsets();
+            return (Some(offsets.log_start.0), Some(offsets.high_watermark.0));
         }
-        let ends = self.ends.read();
-        let end = ends.get(&TopicPartition::new(topic, index.0))?;
-        Some(Offset(*end))
+        let partition = TopicPartition::new(topic, index.0);
+        let start = self.starts.read().get(&partition).copied();
+        (start, self.ends.read().get(&partition).copied())
     }
 
-    /// The number of records after a committed offset.
+    /// The number of records after a committed offset: those that remain, and those that were deleted.
     pub fn lag_of(
         &self,
         replicas: &Replicas,
         topic: &str,
         index: PartitionId,
         committed: Offset,
-    ) -> Option<u64> {
-        let end = self.end_of(replicas, topic, index)?;
-        Some(u64::try_from(end.0 - committed.0).unwrap_or(0))
+    ) -> Option<(u64, u64)> {
+        let (start, end) = self.bounds_of(replicas, topic, index);
+        let lag = partition_lag(Some(committed.0), start, end)?;
+        Some((lag, skipped_records(Some(committed.0), start)))
     }
 }
 
@@ -196,17 +206,17 @@ async fn sample_repeatedly(lag: &GroupLag, context: &ShareContext) {
         share_groups = list_share_groups(context).await.unwrap_or(share_groups);
         let shared = share_rows(context, &share_groups).await;
         let started = Instant::now();
-        let (for_starts, for_ends) =
-            long_work::run_immediately(|| remote_partitions(context, &shared));
+        let remote = long_work::run_immediately(|| remote_partitions(context, &shared));
         let cost = started.elapsed();
-        let starts = fetch_offsets(context, &mut client, &for_starts, When::Start).await;
-        let ends = fetch_offsets(context, &mut client, &for_ends, When::End).await;
+        let starts = fetch_offsets(context, &mut client, &remote, When::Start).await;
+        let ends = fetch_offsets(context, &mut client, &remote, When::End).await;
+        *lag.starts.write() = starts;
         *lag.ends.write() = ends;
         // Start timing here, so that the wait for the leaders does not lengthen the sampling interval.
         let started = Instant::now();
         let seconds = started.duration_since(last_sample).as_secs_f64();
         long_work::run_immediately(|| {
-            let progresses = progresses(lag, context, &shared, &starts);
+            let progresses = progresses(lag, context, &shared);
             lag.record(wall_clock().0, progresses, seconds);
         });
         last_sample = started;
@@ -297,28 +307,17 @@ fn for_each_topic(context: &ShareContext, shared: &[Row], mut each: impl FnMut(&
     }
 }
 
-/// Returns two sets of partitions on other brokers: those whose start offsets must be fetched, and those whose end offsets must be fetched.
-fn remote_partitions(context: &ShareContext, shared: &[Row]) -> (ByLeader, ByLeader) {
-    let image = context.cluster.metadata();
-    let (mut partly_read, mut read) = (BTreeSet::new(), BTreeSet::new());
-    for_each_topic(context, shared, |first, rows| {
-        let count = image
-            .topic(&first.topic)
-            .map_or(0, |topic| topic.partition_count());
-        let positioned = rows.iter().filter(|row| row.position != Position::Missing);
-        if positioned.count() < count {
-            partly_read.insert(Arc::clone(&first.topic));
-        }
+/// The partitions whose offsets must be fetched from other brokers.
+fn remote_partitions(context: &ShareContext, shared: &[Row]) -> ByLeader {
+    let mut read = BTreeSet::new();
+    for_each_topic(context, shared, |first, _| {
         read.insert(Arc::clone(&first.topic));
     });
     // Include the topics of the share partitions that are coordinated here, because the share coordinator reports their lag metric.
     context.for_each_share_offset(|_, topic, _, _| {
         read.insert(Arc::clone(topic));
     });
-    (
-        by_leader(context, &image, &partly_read),
-        by_leader(context, &image, &read),
-    )
+    by_leader(context, &context.cluster.metadata(), &read)
 }
 
 fn by_leader(
@@ -374,12 +373,7 @@ async fn fetch_offsets(
     offsets
 }
 
-fn progresses(
-    lag: &GroupLag,
-    context: &ShareContext,
-    shared: &[Row],
-    starts: &Offsets,
-) -> Progresses {
+fn progresses(lag: &GroupLag, context: &ShareContext, shared: &[Row]) -> Progresses {
     let image = context.cluster.metadata();
     let mut ends: HashMap<Arc<str>, TopicEnds> = HashMap::new();
     let mut progresses = Progresses::new();
@@ -390,18 +384,9 @@ fn progresses(
         };
         let ends = ends.entry(Arc::clone(&topic.name)).or_insert_with(|| {
             let mut ends = TopicEnds::default();
-            for (index, state) in topic.partitions() {
-                let start = match in_sync_replica(&context.replicas, &topic.name, index, state) {
-                    Some(partition) => Some(partition.offsets().log_start.0),
-                    None => starts
-                        .get(&TopicPartition::new(Arc::clone(&topic.name), index.0))
-                        .copied(),
-                };
-                ends.push(
-                    start,
-                    lag.end_of(&context.replicas, &topic.name, index)
-                        .map(|end| end.0),
-                );
+            for (index, _) in topic.partitions() {
+                let (start, end) = lag.bounds_of(&context.replicas, &topic.name, index);
+                ends.push(start, end);
             }
             ends
         });

@@ -131,7 +131,8 @@ metric_table! {
     CLEANER_UNCLEANABLE_BYTES: Gauge "dohle_log_cleaner_uncleanable_bytes" ["directory"] "Uncompacted bytes in partitions whose compaction failed";
     GROUPS: Gauge "dohle_groups" ["state"] "Groups coordinated by this broker, by state";
     GROUP_OFFSET: Gauge "dohle_group_committed_offset" ["group", "topic", "partition"] "The group's committed offset";
-    GROUP_LAG: Gauge "dohle_group_lag" ["group", "topic", "partition"] "Records between the group's committed offset and the high watermark. For partitions led by another broker, the high watermark is refreshed every ten seconds. For a share group, the records that it has not finished processing";
+    GROUP_LAG: Gauge "dohle_group_lag" ["group", "topic", "partition"] "Records between the group's committed offset, or the log start offset if that is higher, and the high watermark. For partitions led by another broker, the log's offsets are refreshed every ten seconds. For a share group, the records that it has not finished processing";
+    GROUP_SKIPPED: Gauge "dohle_group_skipped_records" ["group", "topic", "partition"] "Records that were deleted before the group read them: those between its committed offset and the log start offset. Reported only while there are any";
     GROUP_LAG_UNKNOWN: Gauge "dohle_group_lag_unknown_partitions" ["group", "topic"] "Partitions whose lag is unknown, because they have no reachable leader, or have records but no committed offset. Reported only while there are any";
     SHARE_SESSIONS: Gauge "dohle_share_sessions" [] "Share group members fetching from this broker, limited by group.share.max.share.sessions";
     SHARE_RECORDS_IN_FLIGHT: Gauge "dohle_share_records_in_flight" ["group", "topic", "partition"] "Number of records between a share group's first unfinished record and its last delivered record. When it reaches share.partition.max.record.locks, the group receives no new records";

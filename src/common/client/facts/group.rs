@@ -81,24 +81,6 @@ pub async fn any_group(
     Ok((now, reads))
 }
 
-/// The log start offsets of the group's partitions, as far as they are available.
-pub fn log_starts<'a>(
-    client: &'a Client,
-    group: &'a GroupFacts,
-) -> BoxFuture<'a, BTreeMap<TopicPartition, i64>> {
-    let partitions: Vec<TopicPartition> = group
-        .partitions
-        .iter()
-        .map(|state| state.partition.clone())
-        .collect();
-    Box::pin(async move {
-        let leaders = client.leaders_of(partitions.iter()).await;
-        let leaders = recorded("the metadata", leaders).unwrap_or_default();
-        let starts = offsets(client, &leaders, When::Start, false).await;
-        recorded("the log start offsets", starts).unwrap_or_default()
-    })
-}
-
 /// Requests the missing end offsets again, to distinguish a failed request from a missing leader.
 pub fn with_offset_errors<'a>(
     client: &'a Client,
@@ -137,7 +119,8 @@ fn sample_offsets<'a>(
         let ends_now = offsets(client, &leaders, When::End, false).await?;
         let stable = offsets(client, &leaders, When::End, true).await?;
         let recent = offsets(client, &leaders, When::Time(before_now(RECENT_MS)), false).await?;
-        let committed = with_empty_partitions(client, &now, &leaders, &ends_now).await?;
+        let starts = offsets(client, &leaders, When::Start, false).await?;
+        let committed = with_empty_partitions(&now, &starts, &ends_now);
         // Use the client reports only if every broker responded. Otherwise a member that fetches from a silent broker would appear idle.
         let reports = client_reports(client).await?;
         let is_complete = reports.silent_brokers.is_empty();
@@ -155,6 +138,7 @@ fn sample_offsets<'a>(
         let partitions = all.iter().map(|partition| PartitionFacts {
             partition: (*partition).clone(),
             committed: [committed.get(*partition).copied(); 2],
+            start: starts.get(*partition).copied(),
             end: [ends_now.get(*partition).copied(); 2],
             recent: recent.get(*partition).copied(),
             last_stable: stable.get(*partition).copied(),
@@ -208,18 +192,11 @@ async fn leaders_of_group(
 
 /// The committed offsets, plus the end offset of each empty partition that has no committed offset. In an empty partition, the group can be at no
 /// other position.
-async fn with_empty_partitions(
-    client: &Client,
-    group: &Group,
-    leaders: &BTreeMap<TopicPartition, i32>,
-    ends: &EndOffsets,
-) -> Result<EndOffsets, ClientError> {
-    let mut uncommitted = leaders.clone();
-    uncommitted.retain(|partition, _| !group.committed.contains_key(partition));
-    let mut positions = offsets(client, &uncommitted, When::Start, false).await?;
+fn with_empty_partitions(group: &Group, starts: &EndOffsets, ends: &EndOffsets) -> EndOffsets {
+    let mut positions = starts.clone();
     positions.retain(|partition, start| ends.get(partition) == Some(&*start));
     positions.extend(group.committed.clone());
-    Ok(positions)
+    positions
 }
 
 /// The facts about a member, including how much its connections have fetched from its assigned topics.

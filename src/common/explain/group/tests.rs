@@ -7,6 +7,7 @@ fn partition(index: i32, read: [i64; 2], end: [i64; 2], member: usize) -> Partit
     PartitionFacts {
         partition: TopicPartition::new("t", index),
         committed: read.map(Some),
+        start: None,
         end: end.map(Some),
         recent: None,
         last_stable: Some(end[1]),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dohle_explain::lag::{Lag, partition_lag};
+use dohle_explain::lag::{Lag, partition_lag, skipped_records};
 use dohle_explain::traffic::GroupTopic;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,10 +22,10 @@ pub(super) struct Row {
     pub(super) position: Position,
 }
 
-/// The end offsets of a topic's partitions, and whether each is known to be empty.
+/// The start and end offsets of a topic's partitions.
 #[derive(Debug, Default)]
 pub(super) struct TopicEnds {
-    partitions: Vec<(Option<i64>, bool)>,
+    partitions: Vec<(Option<i64>, Option<i64>)>,
     empty_count: u32,
 }
 
@@ -34,13 +34,14 @@ impl TopicEnds {
     pub(super) fn push(&mut self, start: Option<i64>, end: Option<i64>) {
         let is_empty = partition_lag(None, start, end).is_some();
         self.empty_count += u32::from(is_empty);
-        self.partitions.push((end, is_empty));
+        self.partitions.push((start, end));
     }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(super) struct Progress {
     pub(super) lag: Lag,
+    skipped: u64,
     offset_sum: i64,
     offset_count: u32,
     records_in: Option<f64>,
@@ -54,12 +55,15 @@ impl Progress {
         let mut empty_without_offset = ends.empty_count;
         for row in rows {
             let index = usize::try_from(row.partition).ok();
-            let Some(&(end, is_empty)) = index.and_then(|index| ends.partitions.get(index)) else {
+            let Some(&(start, end)) = index.and_then(|index| ends.partitions.get(index)) else {
                 continue;
             };
             let (offset, lag) = match row.position {
                 Position::Committed(offset) if offset >= 0 => {
-                    (offset, partition_lag(Some(offset), None, end))
+                    progress.skipped = progress
+                        .skipped
+                        .saturating_add(skipped_records(Some(offset), start));
+                    (offset, partition_lag(Some(offset), start, end))
                 }
                 Position::Shared(start, lag) => (start, lag),
                 Position::Committed(_) | Position::Missing => continue,
@@ -67,6 +71,7 @@ impl Progress {
             progress.lag.add_partition(lag);
             progress.offset_sum = progress.offset_sum.saturating_add(offset);
             progress.offset_count += 1;
+            let is_empty = partition_lag(None, start, end).is_some();
             empty_without_offset = empty_without_offset.saturating_sub(u32::from(is_empty));
         }
         let count = u32::try_from(ends.partitions.len()).unwrap_or(u32::MAX);
@@ -83,7 +88,8 @@ impl Progress {
         }
         self.records_out = Some(advance as f64 / seconds);
         if let (Some(now), Some(earlier)) = (self.lag.exact(), before.lag.exact()) {
-            let arrived = advance as f64 + now as f64 - earlier as f64;
+            let deleted = self.skipped as f64 - before.skipped as f64;
+            let arrived = advance as f64 + deleted + now as f64 - earlier as f64;
             self.records_in = Some(arrived.max(0.0) / seconds);
         }
         self
@@ -139,6 +145,7 @@ mod tests {
             (now.records_in, now.records_out)
         };
         assert_eq!(rates((Some(150), 0, Some(400))), (Some(20.0), Some(5.0)));
+        assert_eq!(rates((Some(150), 300, Some(400))), (Some(20.0), Some(5.0)));
         assert_eq!(rates((Some(150), 0, None)), (None, Some(5.0)));
         assert_eq!(rates((Some(0), 0, Some(400))), (None, None));
     }

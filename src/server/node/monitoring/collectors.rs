@@ -331,8 +331,11 @@ fn groups(node: &Node, samples: &mut Samples) {
         committing.insert(Arc::clone(group));
         let labels: [&str; 3] = [group, topic, &index.to_string()];
         samples.push(table::GROUP_OFFSET, &labels, offset.0 as f64);
-        if let Some(lag) = node.lag_of(topic, index, offset) {
+        if let Some((lag, skipped)) = node.lag_of(topic, index, offset) {
             samples.push(table::GROUP_LAG, &labels, lag as f64);
+            if skipped > 0 && fits(group, topic) {
+                samples.push(table::GROUP_SKIPPED, &labels, skipped as f64);
+            }
         }
     });
     node.share_context
@@ -340,7 +343,7 @@ fn groups(node: &Node, samples: &mut Samples) {
             // Skip the share group if a group of another type now has the same id, because the metric series belongs to that group.
             if !committing.contains(group)
                 && fits(group, topic)
-                && let Some(lag) = node.lag_of(topic, index, done)
+                && let Some((lag, _)) = node.lag_of(topic, index, done)
             {
                 let labels: [&str; 3] = [group, topic, &index.to_string()];
                 samples.push(table::GROUP_LAG, &labels, lag as f64);

@@ -42,11 +42,8 @@ impl Node {
         internal_topics::make_topic(&self.replicas, topic).await
     }
 
-    pub fn end_of(&self, topic: &str, index: PartitionId) -> Option<Offset> {
-        self.group_lag.end_of(&self.replicas, topic, index)
-    }
-
-    pub fn lag_of(&self, topic: &str, index: PartitionId, committed: Offset) -> Option<u64> {
+    /// The number of records after a committed offset: those that remain, and those that were deleted.
+    pub fn lag_of(&self, topic: &str, index: PartitionId, committed: Offset) -> Option<(u64, u64)> {
         self.group_lag
             .lag_of(&self.replicas, topic, index, committed)
     }

@@ -464,8 +464,7 @@ async fn of_group(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<A
     }
     let mut findings = match reads {
         dohle_client::Reads::Partitions => {
-            let starts = facts::log_starts(&client, &found).await;
-            [group::out_of_range(&found, &starts), group::explain(&found)].concat()
+            [group::out_of_range(&found), group::explain(&found)].concat()
         }
         dohle_client::Reads::Records => {
             let may_read_options =

@@ -166,8 +166,12 @@ fn head(group: &Group, lags: &PartitionLags) -> String {
         0 => String::new(),
         idle => format!(" ({idle} with no partitions assigned)"),
     };
+    let skipped = match lags.values().map(|state| state.skipped).sum::<u64>() {
+        0 => String::new(),
+        skipped => format!(" (up to {skipped} more records were deleted unread)"),
+    };
     format!(
-        "{}  {}, {members} member{plural}{idle}, lag {lag}, coordinated by broker {}",
+        "{}  {}, {members} member{plural}{idle}, lag {lag}{skipped}, coordinated by broker {}",
         plain(&group.group),
         group.state.to_lowercase(),
         group.coordinator
@@ -375,6 +379,7 @@ mod tests {
                 offset,
                 end: Some(end),
                 lag: lag::partition_lag(offset, Some(0), Some(end)),
+                skipped: 0,
             };
             (partition, state)
         });

@@ -109,8 +109,7 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
             let (found, reads) = facts::any_group(client, &group, waits).await?;
             let findings = match reads {
                 dohle_client::Reads::Partitions => {
-                    let starts = facts::log_starts(client, &found).await;
-                    [group::out_of_range(&found, &starts), group::explain(&found)].concat()
+                    [group::out_of_range(&found), group::explain(&found)].concat()
                 }
                 dohle_client::Reads::Records => {
                     let queue = facts::dead_letters(client, &found).await;

@@ -295,6 +295,7 @@ mod tests {
                 offset,
                 end: None,
                 lag,
+                skipped: 0,
             };
             let group = GroupSnapshot {
                 state: "Stable".to_owned(),
