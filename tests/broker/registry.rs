@@ -4,7 +4,7 @@ use dohle::Embedded;
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 use dohle_broker::Broker;
 use dohle_client::{NewRecord, Producer, ProducerOptions};
-use dohle_controller::command::{ConfigEntry, CreatableTopic};
+use dohle_controller::command::{Command, ConfigEntry, CreatableTopic};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record::Header;
 use dohle_protocol::record_batch::BatchBuilder;
@@ -96,6 +96,44 @@ async fn an_existing_topic_is_read_only_until_the_hand_over() {
     .await;
     expect(&broker, "PUT /registry/owner", "", r#""writable":true"#).await;
     expect(&broker, "POST /subjects/s/versions", INT, r#""id":1"#).await;
+}
+
+async fn delete_schemas_topic(broker: &Broker) {
+    let id = broker.node.metadata().topic_id("_schemas").unwrap();
+    let deleted = broker.node.submit(Command::DeleteTopics(vec![id]));
+    deleted.await.unwrap();
+    assert!(broker.node.metadata().topic("_schemas").is_none());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn ids_continue_after_the_topic_is_deleted() {
+    let broker = TestNode::start(&[("http.listen", "127.0.0.1:0")]);
+    for (id, name) in [(1, "int"), (2, "long"), (3, "double")] {
+        let (schema, id) = (INT.replace("int", name), format!(r#""id":{id},"#));
+        for subject in ["s", ":.other:s"] {
+            let request = format!("POST /subjects/{subject}/versions");
+            expect(&broker, &request, &schema, &id).await;
+        }
+        delete_schemas_topic(&broker).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_ids_of_another_writer_are_stored_at_startup() {
+    let mut broker = TestNode::start(&[("http.listen", "127.0.0.1:0")]);
+    create(&broker, &["_schemas"]).await;
+    let key = r#"{"keytype":"SCHEMA","subject":"s","version":1,"magic":1}"#;
+    let value = r#"{"subject":"s","version":1,"id":41,"schema":"\"long\"","deleted":false}"#;
+    let line = serde_json::json!({"key": key, "value": value}).to_string();
+    expect(&broker, "POST /topics/_schemas/messages", &line, "200 OK").await;
+    broker.0.restart(1).unwrap();
+    wait::assert_within("the id is in the metadata", wait::SOON, &|| {
+        let image = broker.node.metadata();
+        let mut records = image.stored_service_records();
+        records.any(|record| format!("{record:?}").contains("schema.highest.id"))
+    });
+    delete_schemas_topic(&broker).await;
+    expect(&broker, "POST /subjects/s/versions", INT, r#""id":42"#).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! Simulates schema registrations with leader changes, paused leaders, compaction and restores.
+//! Simulates schema registrations with leader changes, paused leaders, compaction, restores and a deletion of the topic.
 //!
 //! The production state machine runs on a model of the log. The simulation checks that an acknowledged id never identifies two schemas, and that ids
 //! have no gaps until a restore.
@@ -17,6 +17,7 @@ enum Mutation {
     RespondBeforeCommit,
     NoHighestIdRecord,
     IgnoreRestores,
+    NoIdsInMetadata,
 }
 
 #[derive(Clone)]
@@ -35,7 +36,10 @@ struct World {
     replayed: Option<(State, usize)>,
     committed: usize,
     epoch: i32,
-    backup: (Vec<Batch>, i32),
+    /// The highest id in the metadata.
+    stored_id: i32,
+    /// The log, the epoch and `stored_id`.
+    backup: (Vec<Batch>, i32, i32),
     /// Batches that a paused leader has prepared but not yet appended, each with the log length on which it was based.
     paused: Vec<(usize, Batch)>,
     issued: BTreeMap<i64, u64>,
@@ -72,7 +76,13 @@ impl World {
         let Request::Write(change) = request.unwrap() else {
             unreachable!()
         };
+        // The metadata would hide most mutations.
+        let issued = self
+            .mutation
+            .is_none()
+            .then(|| (".".to_owned(), self.stored_id));
         let origin = Origin {
+            issued: Vec::from_iter(issued),
             leader_epoch: self.epoch,
             random: self.chance.next(),
             ..Origin::default()
@@ -109,6 +119,7 @@ impl World {
         let Some((id, schema)) = response else {
             return Ok(());
         };
+        self.stored_id = self.stored_id.max(i32::try_from(id).unwrap());
         let highest = self.issued.keys().next_back().copied().unwrap_or(0);
         if *self.issued.entry(id).or_insert(schema) != schema {
             return Err(format!("id {id} was given to two schemas"));
@@ -127,6 +138,11 @@ impl World {
                 .records
                 .retain(|record| seen.insert(record.key.clone()) && record.value.is_some());
         }
+    }
+
+    fn delete_topic(&mut self) {
+        (self.log, self.committed, self.replayed) = (Vec::new(), 0, None);
+        self.paused.clear();
     }
 
     fn step(&mut self) -> Result<(), String> {
@@ -163,7 +179,13 @@ impl World {
                 self.replayed = None;
             }
             92..97 => self.compact(),
-            97..99 => self.backup = (self.log[..self.committed].to_vec(), self.epoch),
+            97..99 => {
+                self.backup = (
+                    self.log[..self.committed].to_vec(),
+                    self.epoch,
+                    self.stored_id,
+                )
+            }
             _ => {
                 let jump = if self.mutation == Some(Mutation::IgnoreRestores) {
                     1
@@ -171,6 +193,7 @@ impl World {
                     Origin::RESTORE_EPOCH_JUMP
                 };
                 (self.log, self.epoch) = (self.backup.0.clone(), self.backup.1 + jump);
+                self.stored_id = self.backup.2;
                 (self.committed, self.is_restored) = (self.log.len(), true);
                 self.paused.clear();
                 self.replayed = None;
@@ -188,12 +211,17 @@ fn run(seed: u64, mutation: Option<Mutation>) -> Check {
         replayed: None,
         committed: 0,
         epoch: 0,
-        backup: (Vec::new(), 0),
+        stored_id: 0,
+        backup: (Vec::new(), 0, 0),
         paused: Vec::new(),
         issued: BTreeMap::new(),
         is_restored: false,
     };
-    (0..250).try_for_each(|_| world.step())?;
+    (0..50).try_for_each(|_| world.step())?;
+    if matches!(mutation, None | Some(Mutation::NoIdsInMetadata)) {
+        world.delete_topic();
+    }
+    (0..200).try_for_each(|_| world.step())?;
     count("ids", world.issued.len() as u64);
     Ok(())
 }
@@ -213,5 +241,6 @@ fn every_mutation_is_detected() {
         (Some(Mutation::RespondBeforeCommit), 0, ""),
         (Some(Mutation::NoHighestIdRecord), 4, ""),
         (Some(Mutation::IgnoreRestores), 0, ""),
+        (Some(Mutation::NoIdsInMetadata), 0, ""),
     ]);
 }

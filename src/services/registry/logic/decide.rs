@@ -41,8 +41,11 @@ pub fn decide(
     change: &Change,
     environment: &Environment,
 ) -> Result<Decision, Error> {
-    let restore = state.ids.restore_record(&environment.origin);
     let mut state = state.clone();
+    for (context, id) in &environment.origin.issued {
+        state.ids.observe_id(context, *id);
+    }
+    let restore = state.ids.restore_record(&environment.origin);
     state.replay_batch(environment.origin.leader_epoch, restore.as_slice());
     let mut decision = decide_change(&state, cache, change)?;
     if decision.records.is_empty() {

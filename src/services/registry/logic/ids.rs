@@ -5,6 +5,8 @@
 //! * Compaction removes a permanently deleted schema. `__dohle_ids` keeps the highest id of its context.
 //! * A restore loses the end of the log. `__dohle_restore` raises all counters by a random amount, before the next write.
 //!
+//! No record in the log survives the deletion of the topic. The cluster's metadata therefore has each context's highest id too (`Origin::issued`).
+//!
 //! An import chooses its own ids. `__dohle_retired_ID` therefore keeps the fingerprint of a schema that was removed or replaced.
 //!
 //! Other registries read these records as the config of a subject without versions.
@@ -32,7 +34,7 @@ const MIN_SKIPPED_IDS: i32 = 1 << 20;
 /// The range of a random number of additional ids to skip, so that two restores of the same backup issue different ids.
 const RANDOM_SKIPPED_IDS: i32 = 1 << 26;
 
-/// The evidence from which a leader recognizes a restored log.
+/// The evidence from which a leader recognizes a log that was restored or has lost records.
 #[derive(Debug, Clone, Default)]
 pub struct Origin {
     pub leader_epoch: i32,
@@ -41,6 +43,8 @@ pub struct Origin {
     pub is_cluster_restored: bool,
     /// Detects a copied data directory in a cluster of one node. The first value is the topic id. The second differs in every copy of the directory.
     pub data_copy: Option<(String, String)>,
+    /// The highest id of each context, according to the cluster's metadata.
+    pub issued: Vec<(String, i32)>,
     pub random: u64,
 }
 
@@ -119,6 +123,11 @@ impl Ids {
 
     pub fn highest(&self, context: &str) -> i32 {
         self.highest.get(context).copied().unwrap_or(0)
+    }
+
+    pub fn all_highest(&self) -> impl Iterator<Item = (&str, i32)> {
+        let all = self.highest.iter();
+        all.map(|(context, id)| (context.as_str(), *id))
     }
 
     pub fn next(&self, context: &str) -> Result<i32, Error> {

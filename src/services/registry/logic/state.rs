@@ -419,6 +419,11 @@ impl State {
             .count()
     }
 
+    /// Each context that has ever had a schema, with its highest id.
+    pub fn highest_ids(&self) -> impl Iterator<Item = (&str, i32)> {
+        self.ids.all_highest()
+    }
+
     pub fn skipped_records(&self) -> u64 {
         self.skipped_records
     }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::options::RegistryOptions;
 use crate::peer::{Failure, RETRY_TIMEOUT};
-use crate::{Registry, TOPIC, blocking, memory, owner, unavailable};
+use crate::{Registry, TOPIC, blocking, issued_ids, memory, owner, unavailable};
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
@@ -164,9 +164,20 @@ pub(crate) async fn write(
     committed(commit)
         .await
         .map_err(|code| Failure::Uncertain(format!("{TOPIC} was not replicated ({code})")))?;
-    decided
-        .map(|(decision, _)| decision.response)
-        .map_err(Failure::Final)
+    let (decision, after) = decided.map_err(Failure::Final)?;
+    store_ids(node, topic_id, &after).await?;
+    Ok(decision.response)
+}
+
+/// Fails unless the ids reach the metadata before the topic is deleted. Otherwise, a new topic may have issued them too.
+async fn store_ids(node: &Node, topic_id: TopicId, state: &State) -> Result<(), Failure> {
+    let cause = match timeout(RETRY_TIMEOUT, issued_ids::store(node, state)).await {
+        Ok(Ok(())) if node.metadata().topic_id(TOPIC) == Some(topic_id) => return Ok(()),
+        Ok(Ok(())) => format!("{TOPIC} was deleted"),
+        Ok(Err(error)) => format!("cannot store the schema id in the metadata ({error})"),
+        Err(_) => "the cluster has no active controller".to_owned(),
+    };
+    Err(Failure::Uncertain(cause))
 }
 
 async fn committed(commit: Commit) -> CommitOutcome {
@@ -242,6 +253,7 @@ fn environment(node: &Node, topic_id: TopicId, epoch: LeaderEpoch, end: Offset) 
             leader_epoch: epoch.0,
             is_cluster_restored,
             data_copy,
+            issued: issued_ids::of(&image),
             random: rand::random(),
         },
         max_bytes: usize::try_from(RegistryOptions::of(&node.config()).schema_registry_max_bytes)

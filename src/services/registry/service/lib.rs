@@ -1,11 +1,12 @@
 //! The schema registry service: Confluent's HTTP API on every broker, and the validation of produced records.
 //!
-//! The registry's logic is in `dohle-registry-logic`. This crate reads and writes `_schemas`, and runs no task or thread between requests. See `README.md`.
+//! The registry's logic is in `dohle-registry-logic`. This crate reads and writes `_schemas`, and loads it on demand. See `README.md`.
 
 mod access;
 mod audit;
 mod changes;
 mod http;
+mod issued_ids;
 mod leader;
 mod memory;
 pub mod metrics;
@@ -30,7 +31,7 @@ use dohle_net::http_routes::Routes;
 use dohle_node::Node;
 use dohle_node::hooks::Hooks;
 use dohle_registry_logic::SchemaCache;
-use dohle_service::Service;
+use dohle_service::{Context, Service, Stop};
 
 pub use access::Rights;
 pub use dohle_base::internal_topics::SCHEMAS as TOPIC;
@@ -88,6 +89,20 @@ impl Service for SchemaRegistry {
 
     fn routes(&self, _: &HttpState) -> Routes {
         http::shared_routes(&self.0)
+    }
+
+    fn start(&self, context: &Context) -> std::io::Result<Stop> {
+        let follow = issued_ids::follow(Arc::clone(&self.0), Arc::clone(&context.node));
+        let mut shutdown = context.shutdown.clone();
+        let task = async move {
+            tokio::select! {
+                () = follow => {}
+                // A dropped sender also means shutdown.
+                _ = shutdown.wait_for(|stopping| *stopping) => {}
+            }
+        };
+        tokio::spawn(context.node.supervisor().until_shutdown("schema-ids", task));
+        Ok(Stop::default())
     }
 
     fn collect(&self, _: &Node, samples: &mut Samples) {

@@ -40,6 +40,8 @@ pub(crate) struct Replica {
     is_refreshing: AtomicBool,
     /// The number of the last finished round, and its error.
     last_round: tokio::sync::Mutex<(u64, Option<Error>)>,
+    /// Notified when the snapshot has new records.
+    pub advanced: tokio::sync::Notify,
     /// When a caller last found the leader unavailable.
     pub failed_at: parking_lot::Mutex<Option<Instant>>,
 }
@@ -122,11 +124,16 @@ impl Replica {
                 "skipped schema registry records that are unknown, unreadable or out of sequence"
             );
         }
+        let has_advanced =
+            (old.topic_id, old.state.next_offset) != (Some(topic_id), state.next_offset);
         self.snapshot.store(Arc::new(Snapshot {
             topic_id: Some(topic_id),
             state,
             synced_at,
         }));
+        if has_advanced {
+            self.advanced.notify_one();
+        }
         Ok(())
     }
 }
