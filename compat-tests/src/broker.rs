@@ -253,7 +253,8 @@ impl Broker {
 
     /// The body of a GET from the HTTP port.
     pub fn http_get(&self, path: &str) -> Result<String> {
-        http::get(self.http_address()?, path, HTTP_TIMEOUT)
+        let login = http::metrics_login(&self.data_dir(), path);
+        http::get_with(self.http_address()?, path, &login, HTTP_TIMEOUT)
     }
 
     /// Sends a GET request with additional header lines, and returns the status and the body.

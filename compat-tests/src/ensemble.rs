@@ -58,7 +58,8 @@ pub trait Nodes: Sync {
     }
 
     fn http_get(&self, node: u16, path: &str) -> Result<String> {
-        http::get(&self.http(node), path, Duration::from_secs(10))
+        let login = http::metrics_login(&self.data_dir(node), path);
+        http::get_with(&self.http(node), path, &login, Duration::from_secs(10))
     }
 
     /// Waits until the segment files of every broker contain all of its records. All brokers must be running.

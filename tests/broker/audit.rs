@@ -224,7 +224,8 @@ async fn http_console_and_registry_requests_are_recorded_under_the_users_name() 
     admin.topic_soon("t").await.unwrap();
     let schema = r#"{"schema":"\"string\""}"#;
     for (user, request, body, status) in [
-        ("admin", "PUT /balance?paused=true&key=hush", "", 200),
+        ("admin", "PUT /balance?paused=true", "", 200),
+        ("admin", "PUT /balance?paused=true&key=hush", "", 400),
         ("bob", "PUT /loggers/dohle?level=info", "", 403),
         ("eve", "GET /console", "", 401),
         (

@@ -283,11 +283,15 @@ async fn an_export_has_all_matches() {
     )
     .await;
     let csv = get(&broker, &link(&page, "data-csv")).await;
+    assert!(page.find("data-jsonl") < page.find("data-csv"));
+    let json = get(&broker, &link(&page, "data-jsonl")).await;
+    let lines = json.matches(r#""offset":"#).count();
     let rows = csv.lines().filter(|line| line.contains(r#"""n"""#));
     let mut exported: Vec<i64> = rows
         .map(|row| row.rsplit('"').nth(1).unwrap().parse().unwrap())
         .collect();
     exported.sort_unstable();
+    assert_eq!(lines, exported.len());
     assert_eq!(exported, Vec::from_iter(100..2500));
 }
 

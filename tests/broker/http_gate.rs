@@ -57,7 +57,7 @@ const CROSS_SITE: &str = "Origin: https://other.example\r\nSec-Fetch-Site: cross
 const REBOUND: &str = "Host: other.example\r\nOrigin: http://other.example\r\n";
 const TOKEN: &str = "Authorization: Bearer hush\r\n";
 
-fn requests(route: Declaration) -> Vec<String> {
+pub(crate) fn requests(route: Declaration) -> Vec<String> {
     let segments = route.path.split('/');
     let path: Vec<&str> = segments
         .map(|it| if it.starts_with('{') { "0" } else { it })
@@ -161,35 +161,58 @@ async fn the_console_password_protects_all_but_the_routes_of_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_console_password_protects_every_change_through_the_external_url() {
+    let url = "http.external.url=https://kafka.example";
+    let (external, right) = ("Host: kafka.example\r\n", login("admin", "hush"));
+    let callers = [
+        (external, "pmr"),
+        ("X-Forwarded-For: 192.0.2.1\r\n", "pmr"),
+        (&format!("{external}{right}"), ALL),
+        ("Host: kafka.example:9404\r\n", "pmrw"),
+        ("", "pmrw"),
+    ];
+    walk(&*start(&["console.password=hush", url]).await, &callers).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_metrics_token_opens_only_the_metrics() {
+    let token = "http.metrics.token=hush";
+    let wrong = "Authorization: Bearer guess\r\n";
+    let broker = start(&[&LOGINS[..], &[AUTHORIZER, token]].concat()).await;
+    walk(&broker, &[("", "p"), (wrong, "p"), (TOKEN, "pm")]).await;
+    crate::http_names::await_text(&broker, "/metrics", TOKEN, r#"topic="t""#).await;
+    let without_users = start(&[token]).await;
+    walk(&without_users, &[("", "prwRWcCSA"), (TOKEN, ALL)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_explicit_value_opens_the_metrics_of_a_node_with_users() {
+    let options = [&LOGINS[..], &["http.metrics.login.required=false"]].concat();
+    walk(&*start(&options).await, &[("", PROBES)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn one_listener_with_logins_protects_all_but_the_probes() {
     let wrong = login("bob", "guess");
     let mixed = [&LOGINS[..], &MIXED_LISTENERS].concat();
     for options in [&LOGINS[..], &mixed] {
         let callers = [
-            ("", PROBES),
-            (&wrong, PROBES),
-            (TOKEN, PROBES),
-            (REBOUND, PROBES),
+            ("", "p"),
+            (&wrong, "p"),
+            (TOKEN, "p"),
+            (REBOUND, "p"),
             (&bob(), ALL),
         ];
         walk(&*start(options).await, &callers).await;
     }
     let with_token = [&mixed[..], &["http.token=hush"]].concat();
-    let callers = [("", PROBES), (&bob(), "pmrwRWcC"), (TOKEN, ALL)];
+    let callers = [("", "p"), (&bob(), "pmrwRWcC"), (TOKEN, ALL)];
     walk(&*start(&with_token).await, &callers).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_without_acls_administers_nothing() {
-    let options = [
-        &LOGINS[..],
-        &[
-            AUTHORIZER,
-            "http.metrics.login.required=true",
-            "console.password=hush",
-        ],
-    ]
-    .concat();
+    let options = [&LOGINS[..], &[AUTHORIZER, "console.password=hush"]].concat();
     let callers = [
         ("", "p"),
         (&login("admin", "hush"), "p"),
@@ -213,7 +236,7 @@ async fn a_listener_that_is_secured_at_run_time_protects_the_port_also_after_a_r
                 .then_some(())
         })
         .await;
-        walk(&broker, &[("", PROBES), (&bob(), ALL)]).await;
+        walk(&broker, &[("", "p"), (&bob(), ALL)]).await;
         broker.0.restart(1).unwrap();
     }
 }

@@ -150,7 +150,6 @@ async fn start_with_secrets(source: &Embedded, second_dir: &Path) -> TestNode {
         &log_dirs,
         "http.listen=127.0.0.1:0",
         "http.token=hush",
-        "http.metrics.login.required=true",
         "offsets.topic.num.partitions=1",
         "connection.failed.authentication.delay.ms=0",
     ];
@@ -268,15 +267,6 @@ async fn every_route_hides_the_names_that_the_acls_hide() {
     // A link's progress remains public, and a user sees the names that the ACLs allow.
     await_text(&broker, "/links", "", r#""name":"(hidden)""#).await;
     await_text(&broker, "/metrics", &bob(), r#"group="g",topic="t""#).await;
-
-    // Release 0.1's command would poll without credentials, and mistake the hidden names for a finished promotion.
-    let promotion = "PUT /links/absent/promotion";
-    let marked = format!("{TOKEN}Dohle-Authenticated-Reads: true\r\n");
-    for (head, is_rejected) in [(TOKEN, true), (marked.as_str(), false)] {
-        let (_, response) = ask(&broker, promotion, head, "").await;
-        let names_header = response.contains("Dohle-Authenticated-Reads");
-        assert_eq!(names_header, is_rejected, "{response}");
-    }
 
     // Permission to alter the cluster reveals no names either.
     allow_bob(&broker, Alter, Cluster, "kafka-cluster").await;

@@ -25,6 +25,7 @@ mod group_acls;
 mod http_certificates;
 mod http_gate;
 mod http_names;
+mod http_parameters;
 mod http_rights;
 mod https;
 mod in_process;

@@ -558,9 +558,10 @@ impl Nodes for Cluster {
     fn http_get(&self, slot: u16, path: &str) -> Result<String> {
         let (address, within) = (self.at(Port::Http, slot), Duration::from_secs(10));
         let has_tls = lock(&self.https_slots).contains(&slot);
+        let login = http::metrics_login(&self.data_dir(slot), path);
         match has_tls {
-            true => https::get(address, &self.dir.join("ca.pem"), path, within),
-            false => http::get(&address.to_string(), path, within),
+            true => https::get(address, &self.dir.join("ca.pem"), path, &login, within),
+            false => http::get_with(&address.to_string(), path, &login, within),
         }
     }
 

@@ -31,7 +31,6 @@ pub fn startup_warnings(config: &BrokerConfig) -> Vec<String> {
     warnings.extend(super_users_of_no_certificate(config));
     warnings.extend(console_password_warning(config));
     warnings.extend(unreadable_metrics(config));
-    warnings.extend(exposed_metrics(config));
     warnings.extend(first_users_warning(config));
     warnings.extend(without_certificates(config));
     warnings.extend(one_authority_for_all(config));
@@ -219,10 +218,11 @@ fn console_password_warning(config: &BrokerConfig) -> Option<String> {
     has_users.then(|| warning.to_owned())
 }
 
-/// Warns if `/metrics` requires a login, but the node accepts no password, certificate or `http.token`.
+/// Warns if `http.metrics.login.required` is true, but the node accepts no password, certificate or token.
 fn unreadable_metrics(config: &BrokerConfig) -> Option<String> {
-    if !config.http_metrics_login_required
+    if config.http_metrics_login_required != Some(true)
         || config.http_listen.is_empty()
+        || config.is_set("http.metrics.token")
         || config.http_token.is_some()
         || (config.http_tls && config.for_listener(PAGES, None).ssl_client_auth != ClientAuth::None)
     {
@@ -233,29 +233,8 @@ fn unreadable_metrics(config: &BrokerConfig) -> Option<String> {
         .flat_map(|(name, _)| config.for_listener(name, None).sasl_enabled_mechanisms)
         .any(|name| name == "PLAIN" || ScramMechanism::named(&name).is_some());
     let warning = "http.metrics.login.required: no scraper can log in to read /metrics, because no listener uses SASL with PLAIN \
-        or SCRAM, and http.token is not set: set http.token, or add such a listener";
+        or SCRAM, and no token is set: set http.metrics.token, or add such a listener";
     (!accepts_passwords).then(|| warning.to_owned())
-}
-
-/// Warns if other machines can reach `/metrics`, and either their credentials are not encrypted or the metrics bypass the ACLs.
-fn exposed_metrics(config: &BrokerConfig) -> Option<String> {
-    let address = &config.http_listen;
-    if is_local_machine(address.rsplit_once(':')?.0) {
-        return None;
-    }
-    if config.http_metrics_login_required {
-        let warning = "http.tls: not enabled, but /metrics requires a login. Passwords from other machines are rejected without TLS, \
-            and http.token is sent unencrypted: set http.tls=true";
-        return (!config.http_tls).then(|| warning.to_owned());
-    }
-    let client_auth = config.for_listener(PAGES, None).ssl_client_auth;
-    let needs_certificate = config.http_tls && client_auth == ClientAuth::Required;
-    (config.authorizer_class_name != AuthorizerClass::None && !needs_certificate).then(|| {
-        format!(
-            "http.metrics.login.required: not enabled, so anyone who can reach {address} can read the names of all topics and groups \
-             in /metrics, regardless of ACLs: set http.metrics.login.required=true and http.tls=true"
-        )
-    })
 }
 
 /// Warns if a new cluster's initial users cannot log in, or if no user could create others. For an existing cluster, the options do not show this.
@@ -416,33 +395,6 @@ mod tests {
     }
 
     #[test]
-    fn exposed_metrics_are_reported() {
-        const PROTECTED: &str = "http.metrics.login.required=true";
-        const TLS: &str = "http.tls=true";
-        let table: [(&[&str], Option<&str>); 7] = [
-            (&[ANYWHERE], None),
-            (&[STANDARD], None),
-            (&[PROTECTED], None),
-            (&[ANYWHERE, STANDARD], Some("http.metrics.login.required")),
-            (
-                &[ANYWHERE, STANDARD, TLS],
-                Some("http.metrics.login.required"),
-            ),
-            (&[ANYWHERE, STANDARD, PROTECTED], Some("http.tls")),
-            (&[ANYWHERE, STANDARD, PROTECTED, TLS], None),
-        ];
-        for (options, expected) in table {
-            let set: Vec<String> = options
-                .iter()
-                .map(|setting| (*setting).to_owned())
-                .collect();
-            let warning = exposed_metrics(&config::load(None, &set).unwrap());
-            let option = warning.as_deref().and_then(|text| text.split(':').next());
-            assert_eq!(option, expected, "{options:?}");
-        }
-    }
-
-    #[test]
     fn acls_without_an_authorizer_are_reported() {
         use dohle_security::acl::Acl;
         let mut acls = AclSet::default();
@@ -513,10 +465,7 @@ mod tests {
             (&[ANYWHERE], &[]),
             (&[ANYWHERE, BOTH, BROKERS], &[]),
             (&[ANYWHERE, BOTH, BROKERS, "http.token=t"], &[]),
-            (
-                &[ANYWHERE, BOTH, BROKERS, STANDARD, ANN, SCRAM],
-                &["http.metrics.login.required: not enabled"],
-            ),
+            (&[ANYWHERE, BOTH, BROKERS, STANDARD, ANN, SCRAM], &[]),
             (&[ANYWHERE, LOGIN, PLAIN], &[]),
             (&[ANYWHERE, CERTIFICATE, REQUIRED], &[]),
             (&[LOGIN, SCRAM], &["scram.first.users: a new cluster"]),

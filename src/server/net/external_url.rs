@@ -1,12 +1,12 @@
 //! `http.external.url`: the URLs under which browsers reach the HTTP port through a DNS name or a reverse proxy.
 //!
-//! `normalize` runs before routing, so authorization, auditing and the handlers see the same request with any kind of proxy. `X-Forwarded-*`
-//! headers are ignored, because any client can send them.
+//! `normalize` runs before routing, so authorization, auditing and the handlers see the same request with any kind of proxy. Any client can send
+//! `X-Forwarded-*` headers, so they only ever restrict a request.
 
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::http::{HeaderValue, Uri, header};
+use axum::http::{HeaderMap, HeaderValue, Uri, header};
 
 use crate::http_access::Access;
 use dohle_security::oidc::is_safe_origin;
@@ -15,6 +15,18 @@ use dohle_security::oidc::is_safe_origin;
 /// `tables` and `iceberg` are absent, because earlier releases accept them as base paths. See `is_table_route`.
 const ROUTES: &str = "access balance brokers bucket clients compatibility config console contexts ensemble explain groups health links loggers logs memory \
                       metrics mode overview rates retention schemas subjects topics traffic v1";
+
+/// The headers that reverse proxies add. `X-Forwarded-Proto` is absent, because a service mesh adds it to the requests of applications.
+const PROXY_HEADERS: [&str; 4] = [
+    "forwarded",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-real-ip",
+];
+
+/// The extension of a request that came through one of the URLs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct External;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExternalUrls {
@@ -63,6 +75,22 @@ impl ExternalUrls {
             .iter()
             .filter_map(|origin| origin.split_once("://"));
         authorities.any(|(_, authority)| name(authority).eq_ignore_ascii_case(name(host)))
+    }
+
+    /// Whether the headers show a reverse proxy, or name one of the URLs. Applications may reach the same host directly, on another port.
+    fn is_external(&self, headers: &HeaderMap) -> bool {
+        let host = headers.get(header::HOST);
+        let host = host.and_then(|host| host.to_str().ok()).unwrap_or_default();
+        let port = host.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
+        let has_external_port = match port {
+            None | Some(Err(_) | Ok(80 | 443)) => true,
+            Some(Ok(port)) => {
+                let suffix = format!(":{port}");
+                self.origins.iter().any(|origin| origin.ends_with(&suffix))
+            }
+        };
+        let is_proxied = PROXY_HEADERS.iter().any(|name| headers.contains_key(*name));
+        is_proxied && !self.origins.is_empty() || has_external_port && self.has_host(host)
     }
 
     /// The `Host` header that the browser sent, if `origin` is one of the URLs.
@@ -124,18 +152,22 @@ fn split(url: &str) -> Option<(String, &str)> {
     is_valid.then(|| (format!("{scheme}://{authority}"), path))
 }
 
-/// Removes the base path if the proxy has kept it, and restores the `Host` header of a request from one of the external URLs.
+/// Removes the base path if the proxy has kept it. Restores the `Host` header of a request from one of the external URLs, and marks it as `External`.
 pub(crate) async fn normalize(State(access): State<Arc<Access>>, mut request: Request) -> Request {
     let urls = &access.external_urls;
-    if let Some(uri) = urls.without_base_path(request.uri()) {
-        *request.uri_mut() = uri;
-    }
     if let Some(host) = request
         .headers()
         .get(header::ORIGIN)
         .and_then(|origin| urls.host_of(origin))
     {
         request.headers_mut().insert(header::HOST, host);
+    }
+    let rebased = urls.without_base_path(request.uri());
+    if rebased.is_some() || urls.is_external(request.headers()) {
+        request.extensions_mut().insert(External);
+    }
+    if let Some(uri) = rebased {
+        *request.uri_mut() = uri;
     }
     request
 }

@@ -84,6 +84,7 @@ pub async fn serve(
 pub fn built_in_routes() -> Routes {
     Routes::default()
         .get("/", Class::Probe, get(index))
+        .with_foreign_parameters()
         .get("/metrics", Class::Metrics, http_metrics::route())
         .merge(health::routes())
         .merge(loggers::routes())

@@ -2,7 +2,7 @@
 //!
 //! The credentials are:
 //!
-//! * `http.token`;
+//! * `http.token`, and `http.metrics.token` for `/metrics` alone;
 //! * the PLAIN or SCRAM password of a user;
 //! * a client certificate (`http_credentials`), a signed OAuth token or a console session (`single_sign_on`) of a user;
 //! * `console.password`, on a node that has no users;
@@ -88,6 +88,7 @@ pub struct Access {
     /// `None` if single sign-on is disabled.
     pub(crate) registration: Option<Arc<Registration>>,
     token: Option<Password>,
+    metrics_token: Option<Password>,
     /// The delay before responding to wrong credentials.
     failure_delay: Duration,
     console_password: Option<Password>,
@@ -115,6 +116,7 @@ impl Access {
             identity: crate::node_identity::of(config),
             registration: Registration::new(config),
             token: config.http_token.clone(),
+            metrics_token: LoginOptions::of(config).metrics_token,
             failure_delay: Duration::from_millis(
                 u64::try_from(config.connection_failed_authentication_delay_ms).unwrap_or(0),
             ),
@@ -185,6 +187,7 @@ impl Access {
             is_local: from.to_canonical().is_loopback(),
             is_own_host: true,
             is_browser: false,
+            is_external: false,
         };
         let login = self.log_in(policy, &shown.into(), from).await;
         let visitor = policy.admit(class, &login, source);
@@ -402,6 +405,13 @@ impl Access {
         if !matches!(refused, Refused::MayNot | Refused::TooSoon) {
             tokio::time::sleep(self.failure_delay).await;
         }
+    }
+
+    pub(crate) fn is_metrics_token(&self, shown: &Shown) -> bool {
+        let (Shown::Bearer(shown), Some(token)) = (shown, &self.metrics_token) else {
+            return false;
+        };
+        is_same(token.text().as_bytes(), shown.as_bytes())
     }
 
     /// The name of the token in the audit log, if the credentials are a token that grants full access.

@@ -24,7 +24,7 @@ pub const HIDDEN_NAME: &str = "(hidden)";
 /// Replaces a message that may name any topic or group.
 pub const HIDDEN_DETAILS: &str =
     "details are hidden: they require a login with Describe on all topics and groups";
-/// The request header by which a client declares that it reads status routes with credentials. Release 0.1's commands do not.
+/// The request header by which a client asks a status route to reject invalid credentials, instead of hiding names.
 pub const AUTHENTICATED_READS_HEADER: &str = "dohle-authenticated-reads";
 
 /// The class by which a probe decides whether to show names.
@@ -162,20 +162,13 @@ impl Caller {
         self.check(|user| self.access.allows_describing_all(user))
     }
 
-    /// Whether names would be hidden from this caller's host if it sent no credentials.
-    pub fn needs_credentials_for_names(&self) -> bool {
-        !self.admits_anonymous(STATUS_WITH_NAMES)
-    }
-
     /// Whether a route for clients may show record values. `console.password` does not count, because such a route does not delay a wrong guess.
     pub fn may_see_values_as_client(&self) -> bool {
-        self.visitor != Some(Visitor::Unrestricted)
-            || self.admits_anonymous(http_gate::CONSOLE_READ)
-    }
-
-    fn admits_anonymous(&self, class: Class) -> bool {
-        let login = Login::Anonymous(Refused::ShowsNothing);
-        self.policy.admit(class, &login, self.source).is_ok()
+        let anonymous = Login::Anonymous(Refused::ShowsNothing);
+        let admitted = self
+            .policy
+            .admit(http_gate::CONSOLE_READ, &anonymous, self.source);
+        self.visitor != Some(Visitor::Unrestricted) || admitted.is_ok()
     }
 
     pub fn require_describe_all(&self) -> Result<(), Denied> {

@@ -1,5 +1,5 @@
-//! The gate that every HTTP request passes. It finds the class of the route, rejects cross-site changes, identifies the caller once, and
-//! applies `rules`. The handler then receives the `Caller`.
+//! The gate that every HTTP request passes. It finds the class of the route, rejects cross-site changes, identifies the caller once,
+//! applies `rules`, and checks the query (`http_parameters`). The handler then receives the `Caller`.
 //!
 //! A method or path that `Routes` has not declared never reaches a handler.
 
@@ -14,6 +14,7 @@ use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 
+use crate::external_url::External;
 use crate::http::{HttpState, Peer};
 use crate::http_access::{Refused, Visitor};
 use crate::http_caller::{Caller, Denied, HIDDEN_DETAILS};
@@ -53,9 +54,14 @@ pub(crate) async fn guard(
         http_audit::declare_no_change();
     }
     let caller = match check(&state, &peer, &parts, &rule).await {
-        Ok(Some(caller)) => caller,
-        Ok(None) => return next.run(Request::from_parts(parts, body)).await,
+        Ok(caller) => caller,
         Err(denied) => return rule.reject(denied, parts).await,
+    };
+    if let Err(error) = rule.check_input(&parts, &body) {
+        return error.response(rule.class);
+    }
+    let Some(caller) = caller else {
+        return next.run(Request::from_parts(parts, body)).await;
     };
     parts.extensions.insert(caller.clone());
     let uri = parts.uri.clone();
@@ -71,7 +77,7 @@ pub(crate) async fn guard(
     }
 }
 
-/// `None` if the route is open to all.
+/// `None` if the route is open to all, or to `http.metrics.token`.
 async fn check(
     state: &HttpState,
     peer: &Peer,
@@ -91,6 +97,13 @@ async fn check(
         }
     }
     if state.access.policy().is_open_to_all(rule.class) {
+        return Ok(None);
+    }
+    if rule.class == Class::Metrics
+        && state
+            .access
+            .is_metrics_token(&peer.credentials(&parts.headers).header)
+    {
         return Ok(None);
     }
     let caller = admit(state, peer, parts, rule.class).await?;
@@ -134,6 +147,7 @@ pub(crate) fn source_of(state: &HttpState, peer: &Peer, parts: &Parts) -> Source
         is_local: peer.from.ip().to_canonical().is_loopback(),
         is_own_host: same_site::is_own_host(&parts.headers, image.as_deref(), urls),
         is_browser: same_site::is_browser(&parts.method, &parts.headers),
+        is_external: parts.extensions.get::<External>().is_some(),
     }
 }
 

@@ -24,6 +24,7 @@ use axum::routing::{get, post};
 use crate::http::HttpState;
 use crate::http_caller::Caller;
 use crate::http_gate::{Audience, Class};
+use crate::http_parameters::Parameter::{self, Flag, Text};
 use crate::http_routes::Routes;
 use dohle_base::cold::ColdSort;
 use dohle_explain::damage::{OffsetRange, Scope, SkipQuery};
@@ -36,15 +37,21 @@ use dohle_security::{Operation, ResourceType};
 
 pub(crate) fn routes() -> Routes {
     const READ: Class = Class::Read(Audience::Operators);
+    const SCOPE: &[Parameter] = &[Text("topic"), Text("partition")];
+    const SKIP: &[Parameter] = &[Text("topic"), Text("partition"), Flag("keep_held")];
     Routes::default()
         .get("/logs/damage", READ, get(damage))
+        .taking(SCOPE)
         .post("/logs/verify", Class::Administer, post(verify))
+        .taking(SCOPE)
         .post("/logs/skip/{offsets}", Class::Administer, post(skip))
+        .taking(SKIP)
         .post(
             "/logs/skip/{offsets}/{outcome}",
             Class::Administer,
             post(skip),
         )
+        .taking(SKIP)
         .get("/logs/jobs/{id}", READ, get(job))
 }
 

@@ -1,4 +1,4 @@
-//! `/metrics`. With `http.metrics.login.required`, a user gets only the series of the topics and groups that the user may describe.
+//! `/metrics`. A user who logs in gets only the series of the topics and groups that the user may describe.
 //!
 //! The text can take an eighth of the memory budget. It is therefore rendered for one scrape at a time, and shared with the scrapes that were waiting.
 
@@ -37,7 +37,7 @@ pub(crate) fn route() -> MethodRouter<HttpState> {
 
 async fn scrape(state: HttpState, parts: Parts, renderer: Arc<Mutex<Renderer>>) -> Response {
     let arrived = Instant::now();
-    // There is no caller if the metrics are public.
+    // There is no caller if the metrics are public, or with `http.metrics.token`.
     let caller = parts.extensions.get::<Caller>().cloned();
     let restricted = caller.filter(|caller| !caller.may_describe_all());
     let (head, _) = [(header::CONTENT_TYPE, CONTENT_TYPE)]
@@ -79,8 +79,8 @@ fn may_see(caller: &Caller, label: &str, value: &str) -> bool {
         "group" => caller.may_describe_group(value),
         // Metrics that clients push (KIP-714) can name any topic or group in their attributes. A holder's name can be a pattern of them.
         "attributes" | "name" => false,
-        // Quota metrics have this label. Their client ids often contain the name of a group.
-        "user" => false,
+        // A client id often contains the name of a group. Quota metrics also have the label `user`.
+        "client_id" | "user" => false,
         _ => true,
     }
 }

@@ -1,4 +1,4 @@
-//! A set of HTTP routes. Each is declared with its method and its `Class`, which `http_gate` enforces.
+//! A set of HTTP routes. Each is declared with its method, its `Class` and its parameters, which `http_gate` enforces.
 //!
 //! Unless a route is `filtered`, only a caller who may describe every topic and group can read it, or see why a change through it failed.
 
@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::MatchedPath;
 use axum::http::Method;
 use axum::http::request::Parts;
@@ -16,6 +17,7 @@ use futures_util::future::BoxFuture;
 use crate::http::HttpState;
 use crate::http_caller::Denied;
 use crate::http_gate::Class;
+use crate::http_parameters::{self, InputError, Parameter};
 
 /// The method of a route that accepts all methods.
 pub const ANY: &str = "ANY";
@@ -36,10 +38,22 @@ pub type Classify = fn(&Parts) -> Option<Class>;
 pub(crate) struct Rule {
     pub(crate) class: Class,
     pub(crate) is_filtered: bool,
+    /// `None` if the query is not checked.
+    parameters: Option<&'static [Parameter]>,
     reject: Option<Reject>,
 }
 
 impl Rule {
+    pub(crate) fn check_input(&self, parts: &Parts, body: &Body) -> Result<(), InputError> {
+        let Some(declared) = self.parameters else {
+            return Ok(());
+        };
+        if self.class.is_administration() && body.size_hint().lower() > 0 {
+            return Err(InputError::UnexpectedBody);
+        }
+        http_parameters::check(declared, parts.uri.query().unwrap_or_default())
+    }
+
     pub(crate) async fn reject(&self, denied: Denied, parts: Parts) -> Response {
         match &self.reject {
             Some(reject) => reject(denied, parts).await,
@@ -118,9 +132,12 @@ impl<S: Clone + Send + Sync + 'static> Routes<S> {
     }
 
     fn declare(mut self, method: &'static str, path: &'static str, class: Class) -> Self {
+        // Browsers, forms and identity providers add parameters of their own to the console's pages.
+        let is_page = path.starts_with("/console");
         let rule = Rule {
             class,
             is_filtered: false,
+            parameters: (!is_page).then_some(&[]),
             reject: None,
         };
         self.rules.push((
@@ -131,6 +148,23 @@ impl<S: Clone + Send + Sync + 'static> Routes<S> {
             },
             rule,
         ));
+        self
+    }
+
+    /// Declares the query parameters of the route added last. Otherwise it has none.
+    pub fn taking(self, parameters: &'static [Parameter]) -> Self {
+        self.with_parameters(Some(parameters))
+    }
+
+    /// States that the route added last belongs to another project's API, whose clients may send parameters that dohle does not know.
+    pub fn with_foreign_parameters(self) -> Self {
+        self.with_parameters(None)
+    }
+
+    fn with_parameters(mut self, parameters: Option<&'static [Parameter]>) -> Self {
+        if let Some((_, rule)) = self.rules.last_mut() {
+            rule.parameters = parameters;
+        }
         self
     }
 

@@ -13,6 +13,7 @@ pub mod http_gate;
 mod http_limit;
 mod http_logs;
 mod http_metrics;
+pub mod http_parameters;
 mod http_responses;
 pub mod http_routes;
 pub mod https;

@@ -27,6 +27,7 @@ use dohle_client::lag::{self, Lag};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topics::CONSUMER_OFFSETS;
 use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_parameters::Parameter::Text;
 use dohle_net::http_routes::Routes;
 use dohle_pages::components::{Tone, badge, empty, grouped, more, segment};
 use dohle_pages::response::{PageError, Params, json_response};
@@ -39,6 +40,13 @@ pub(crate) fn routes() -> Routes<ConsoleState> {
     Routes::default()
         .get("/console/groups", CONSOLE_READ, get(list_page))
         .get("/groups", CONSOLE_READ, get(list_json))
+        .taking(&[
+            Text("find"),
+            Text("case"),
+            Text("from"),
+            Text("sort"),
+            Text("offset"),
+        ])
         .get("/console/groups/{group}", CONSOLE_READ, get(detail::show))
         .get("/groups/{group}", CONSOLE_READ, get(detail::as_json))
 }
@@ -135,6 +143,7 @@ async fn list(
     });
     let (mut next, mut next_offset) = (None, None);
     if !is_by_lag {
+        groups.drain(..offset.min(groups.len()));
         next = groups.get(PAGE_SIZE).map(|first| first.group.clone());
         groups.truncate(PAGE_SIZE);
     } else if groups.len() > MAX_SORTED {

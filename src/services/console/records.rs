@@ -3,6 +3,7 @@
 pub(crate) mod copy_history;
 pub(crate) mod cursor;
 pub(crate) mod decoding;
+pub(crate) mod export;
 pub(crate) mod form_lines;
 pub(crate) mod key_check;
 pub(crate) mod memory;

@@ -2,7 +2,9 @@
 //!
 //! `request` is a method and a path, such as `POST /subjects`. Each line of `headers` ends with CRLF.
 
+use std::fs;
 use std::io::{Read as _, Write as _};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -68,7 +70,21 @@ pub fn call(
 
 /// Returns the body. Fails unless the status is 200.
 pub fn get(address: &str, path: &str, within: Duration) -> Result<String> {
-    let (status, body) = call(address, &format!("GET {path}"), "", "", within)?;
+    get_with(address, path, "", within)
+}
+
+/// The header with which the owner of a data directory reads `/metrics`. Empty for any other path, so that a test sees what a stranger sees.
+pub fn metrics_login(data_dir: &Path, path: &str) -> String {
+    let token = (path == "/metrics").then(|| fs::read_to_string(data_dir.join("zab/http.token")));
+    match token {
+        Some(Ok(token)) => format!("Authorization: Bearer {token}\r\n"),
+        Some(Err(_)) | None => String::new(),
+    }
+}
+
+/// Like `get`, with additional header lines.
+pub fn get_with(address: &str, path: &str, headers: &str, within: Duration) -> Result<String> {
+    let (status, body) = call(address, &format!("GET {path}"), headers, "", within)?;
     ensure!(status == 200, "GET {path}: {status} {body}");
     Ok(body)
 }

@@ -254,7 +254,6 @@ fn exchange<S: Stream>(
     let stream = connect(address)?;
     stream.set_read_timeout(Some(timeout())).map_err(failed)?;
     let stream = Box::new(open(stream).map_err(failed)?);
-    // This is a header rather than a query parameter, because release 0.1 rejects a promotion request that has an unknown query parameter.
     let mut headers = vec![(AUTHENTICATED_READS_HEADER, "true")];
     headers.extend(authorization.map(|value| ("authorization", value)));
     open_connection::send(stream, address, request, &headers).map_err(failed)

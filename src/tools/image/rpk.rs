@@ -142,7 +142,6 @@ fn health(arguments: &Arguments) -> Result<(), String> {
         .ok_or_else(|| "the cluster has a problem; see `dohle explain`".to_owned())
 }
 
-/// The metrics show the other brokers, unless they need a login.
 fn health_problem(address: &str) -> Result<Option<&'static str>, String> {
     let page = |path| {
         admin_http::get(address, path)
@@ -151,13 +150,8 @@ fn health_problem(address: &str) -> Result<Option<&'static str>, String> {
     if page("/health/ready")?.status != 200 {
         return Ok(Some("node_not_ready"));
     }
-    let metrics = page("/metrics")?.body;
-    let fenced = metrics
-        .lines()
-        .find_map(|line| line.strip_prefix(r#"dohle_brokers{state="fenced"} "#));
-    Ok(fenced
-        .is_some_and(|count| count != "0")
-        .then_some("nodes_down"))
+    let has_fenced_broker = page("/ensemble")?.body.contains(r#""fenced":true"#);
+    Ok(has_fenced_broker.then_some("nodes_down"))
 }
 
 fn print_table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [String; N]>) {

@@ -207,10 +207,7 @@ async fn a_reverse_link_records_the_offsets_that_it_sets_on_the_source() {
     let source = source.start().unwrap();
     crate::http_names::create(source.broker(1).unwrap(), &["t"]).await;
     let site = Site::start(&["offsets.topic.num.partitions=1"]);
-    let head = format!(
-        "Authorization: {}\r\nDohle-Authenticated-Reads: true\r\n",
-        basic("admin", SECRET)
-    );
+    let head = format!("Authorization: {}\r\n", basic("admin", SECRET));
     let link = format!(
         "PUT /links/old?access=false&from={}",
         source.bootstrap_servers()

@@ -646,11 +646,11 @@ mod tests {
     fn a_static_value_survives_dynamic_changes() {
         const NAME: &str = "http.metrics.login.required";
         let mut config = BrokerConfig::default();
-        assert_eq!(config.get(NAME).unwrap(), "false");
+        assert_eq!(config.get(NAME), None);
         assert!(config.set_static(NAME, "maybe", Origin::File).is_err());
         config.set_static(NAME, "true", Origin::File).unwrap();
         let changed = config.with_dynamic(&map(&[("message.max.bytes", "9")]), &map(&[]));
-        assert!(changed.http_metrics_login_required);
+        assert_eq!(changed.http_metrics_login_required, Some(true));
         assert_eq!(changed.get(NAME).unwrap(), "true");
         assert!(validate_overrides(&config, &map(&[(NAME, "false")]), true).is_err());
     }

@@ -12,6 +12,7 @@ use axum::routing::{delete, get, put};
 use super::{HttpState, changed};
 use crate::http_caller::Caller;
 use crate::http_gate::Class;
+use crate::http_parameters::Parameter::Flag;
 use crate::http_routes::Routes;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
@@ -27,10 +28,12 @@ pub(super) fn routes() -> Routes {
     Routes::default()
         .get("/balance", Class::Probe, get(balance))
         .put("/balance", CONFIGURE, put(pause_balance))
+        .taking(&[Flag("paused")])
         .put("/balance/now", CONFIGURE, put(request_rebalance))
         .filtered()
         // The errors of a drain can name any topic.
         .put("/balance/draining/{node}", CONFIGURE, put(drain))
+        .taking(&[Flag("check")])
         .delete("/balance/draining/{node}", CONFIGURE, delete(undrain))
 }
 

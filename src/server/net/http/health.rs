@@ -14,6 +14,7 @@ use serde_json::Value;
 use super::HttpState;
 use crate::http_caller::{Caller, HIDDEN_DETAILS};
 use crate::http_gate::Class;
+use crate::http_parameters::Parameter::Bare;
 use crate::http_routes::Routes;
 use dohle_host::task::spawn_blocking;
 use dohle_metadata_driver::zab_peer::view;
@@ -23,6 +24,7 @@ pub(super) fn routes() -> Routes {
     Routes::default()
         .get("/health/live", Class::Probe, get(|| async { "live\n" }))
         .get("/health/ready", Class::Probe, get(ready))
+        .taking(&[Bare("identity")])
         .get("/health/reads", Class::Probe, get(reads))
         .get("/health/in-sync", Class::Probe, get(in_sync))
         .get("/ensemble", Class::Probe, get(ensemble))
@@ -51,7 +53,8 @@ async fn ready(State(state): State<HttpState>, mut parts: Parts) -> Response {
         shown.insert("cluster_id".to_owned(), view::cluster_id(metadata).into());
         shown.insert("waiting".to_owned(), waiting.into());
     }
-    if let (Some("identity"), Some(shown)) = (parts.uri.query(), shown.as_object_mut()) {
+    let query = parts.uri.query().unwrap_or_default();
+    if let (true, Some(shown)) = (query.contains("identity"), shown.as_object_mut()) {
         let identity = serde_json::json!(state.access.identity);
         shown.insert("identity".to_owned(), identity);
     }

@@ -9,6 +9,7 @@ use axum::routing::{delete, get, put};
 
 use super::HttpState;
 use crate::http_gate::Class;
+use crate::http_parameters::Parameter::Text;
 use crate::http_routes::Routes;
 use dohle_node::clients::audit_trail::change_log_level;
 use dohle_security::Operation;
@@ -18,6 +19,7 @@ pub(super) fn routes() -> Routes {
     Routes::default()
         .get("/loggers", Class::Probe, get(loggers))
         .put("/loggers/{logger}", CONFIGURE, put(set_level))
+        .taking(&[Text("level")])
         .delete("/loggers/{logger}", CONFIGURE, delete(unset_level))
 }
 

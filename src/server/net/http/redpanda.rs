@@ -18,8 +18,11 @@ type Member = (i32, bool);
 pub fn routes() -> Routes {
     Routes::default()
         .get("/v1/status/ready", Class::Probe, get(ready))
+        .with_foreign_parameters()
         .get("/v1/brokers", Class::Probe, get(brokers))
+        .with_foreign_parameters()
         .get("/v1/cluster/health_overview", Class::Probe, get(health))
+        .with_foreign_parameters()
 }
 
 fn members(state: &HttpState) -> Vec<Member> {

@@ -55,7 +55,7 @@ impl Refused {
             }
             Self::NeedsToken => (
                 StatusCode::UNAUTHORIZED,
-                "authentication required: use http.token\n",
+                "authentication required: use http.token, or http.metrics.token for /metrics\n",
             ),
             Self::WrongToken => (StatusCode::UNAUTHORIZED, "invalid token\n"),
             Self::WrongPassword => {

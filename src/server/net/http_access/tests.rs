@@ -98,6 +98,7 @@ async fn links_have_the_same_access_rules_as_the_console() {
             is_local: from == here,
             is_own_host: true,
             is_browser: false,
+            is_external: false,
         };
         let classes = [crate::http_gate::CONSOLE_READ, Class::Administer];
         let [shows, links] = classes.map(|class| policy.admit(class, &login, source).is_ok());

@@ -1,7 +1,7 @@
 //! Decides whether a caller may use a class of routes. Pure.
 //!
 //! A request may do no more than the same credentials could do in the console. The exceptions are the classes that Kafka applications and
-//! monitoring systems use: probes, metrics, and `Audience::Clients`, which needs no `console.password`.
+//! monitoring systems use: probes, metrics, and `Audience::Clients`, which needs `console.password` only for a change through `http.external.url`.
 
 #[cfg(test)]
 mod tests;
@@ -26,7 +26,7 @@ pub enum Audience {
 pub enum Class {
     /// Needs no credentials. A handler that names topics or groups must extract a `Caller`.
     Probe,
-    /// A probe, unless `http.metrics.login.required` is set. Then it needs Describe on the cluster.
+    /// Needs Describe on the cluster, unless `Policy::is_open_to_all`.
     Metrics,
     Read(Audience),
     Write(Audience),
@@ -81,7 +81,8 @@ pub(crate) struct Policy {
     pub(crate) administration_needs_token: bool,
     /// Other machines can reach a Kafka listener.
     pub(crate) is_reachable: bool,
-    pub(crate) metrics_need_login: bool,
+    /// `None` follows `has_users`.
+    pub(crate) metrics_need_login: Option<bool>,
     /// Until the node has read the metadata, it knows neither the users nor the dynamic configs that may secure a listener.
     pub(crate) has_joined: bool,
 }
@@ -105,12 +106,15 @@ pub(crate) struct Source {
     /// The `Host` header is a name of this node. Otherwise, another site may have pointed its own name here (DNS rebinding).
     pub(crate) is_own_host: bool,
     pub(crate) is_browser: bool,
+    /// The request came through `http.external.url`, so its sender may have no access to the Kafka listeners.
+    pub(crate) is_external: bool,
 }
 
 impl Policy {
     /// Whether the gate need not identify the caller.
     pub(crate) fn is_open_to_all(self, class: Class) -> bool {
-        class == Class::Probe || class == Class::Metrics && !self.metrics_need_login
+        let metrics_need_login = self.metrics_need_login.unwrap_or(self.has_users);
+        class == Class::Probe || class == Class::Metrics && !metrics_need_login
     }
 
     /// The identity with which the request runs. The caller must still check `Class::operation` for a user.
@@ -148,7 +152,8 @@ impl Policy {
         if !source.is_own_host && (source.is_browser || class.audience() == Audience::Console) {
             return Err(Denied::UnknownHost);
         }
-        if self.has_password && class.audience() != Audience::Clients {
+        let is_external_change = source.is_external && class.is_change();
+        if self.has_password && (class.audience() != Audience::Clients || is_external_change) {
             match login {
                 Login::ConsolePassword => {}
                 Login::Anonymous(refused) => return Err((*refused).into()),

@@ -18,6 +18,7 @@ use dohle_base::cold::CollectMap;
 use dohle_client::config_units::readable;
 use dohle_controller::security_image::SecurityImage;
 use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_parameters::Parameter::Text;
 use dohle_net::http_routes::Routes;
 use dohle_pages::components::{Tone, badge, empty, finder, is_found, segment};
 use dohle_pages::response::{PageError, Params, json_response};
@@ -29,6 +30,7 @@ pub(crate) fn routes() -> Routes<ConsoleState> {
     Routes::default()
         .get("/console/access", CONSOLE_READ, get(show))
         .get("/access", CONSOLE_READ, get(as_json))
+        .taking(&[Text("find"), Text("case")])
 }
 
 /// The maximum number of ACLs on a page.

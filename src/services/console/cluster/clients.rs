@@ -13,6 +13,7 @@ use dohle_client::facts;
 use dohle_explain::diagnostics::{ClientActivity, TopicActivity};
 use dohle_explain::{Finding, client};
 use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_parameters::Parameter::Text;
 use dohle_net::http_routes::Routes;
 use dohle_pages::components::{bytes, empty, grouped, segment};
 use dohle_pages::findings;
@@ -22,6 +23,7 @@ pub(crate) fn routes() -> Routes<ConsoleState> {
     Routes::default()
         .get("/console/clients", CONSOLE_READ, get(show))
         .get("/clients", CONSOLE_READ, get(as_json))
+        .taking(&[Text("topic")])
 }
 
 /// A page shows at most this many clients, choosing the busiest. The number of topics per client is also limited.

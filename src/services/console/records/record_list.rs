@@ -143,13 +143,18 @@ fn results(
     let older = view(&[("from", from), ("before", older_cursor.as_str())]);
     let newer = view(&[("from", from), ("after", newer_cursor.as_str())]);
     let reads_newer = PageRequest::new(query).direction == Direction::Newer;
-    let csv = format!("/topics/{}/messages.csv", segment(topic));
-    let csv = link(
-        &csv,
-        params,
-        VIEW_PARAMS,
-        &[("from", from), ("all", "true")],
-    );
+    let export = |route: &str, columns: &str| {
+        let path = format!("/topics/{}/{route}", segment(topic));
+        let added = [
+            ("from", from),
+            ("all", "true"),
+            ("count", ""),
+            ("columns", columns),
+        ];
+        link(&path, params, VIEW_PARAMS, &added)
+    };
+    let json = export("messages", "");
+    let csv = export("messages.csv", param(params, "columns"));
     let tail = link(&path(topic, "/tail"), params, VIEW_PARAMS, &[("to", "")]);
     let (direction, next) = if reads_newer {
         ("newer", &newer)
@@ -176,7 +181,8 @@ fn results(
                 @if page.remaining > 0 && (query.is_search() || page.is_interrupted) {
                     a data-continue href=(next) { "Continue" }
                 }
-                a data-csv href=(csv) title="All matching records, oldest first" { "Download as CSV" }
+                a data-jsonl href=(json) title="All matching records as they are stored, oldest first" { "Download as JSON lines" }
+                a data-csv href=(csv) title="All matching records as text for a spreadsheet, oldest first" { "Download as CSV" }
                 (copy_button(viewer, topic, params))
             }
             (notices(page))

@@ -88,6 +88,13 @@ pub(crate) fn position(text: &str) -> Option<(i32, i64)> {
 impl RecordQuery {
     pub(crate) fn parse(params: &BTreeMap<String, String>) -> Result<Self, String> {
         let count: Option<usize> = number(params, "count")?;
+        for name in ["as", "key_as"] {
+            optional(params, name, str::parse::<Format>)?;
+        }
+        let count = count.unwrap_or(DEFAULT_COUNT);
+        if !(1..=MAX_COUNT).contains(&count) {
+            return Err(format!("count: expected a number from 1 to {MAX_COUNT}"));
+        }
         let zone = match params.get("zone") {
             Some(name) => Zone::parse(name)?,
             None => Zone::local(),
@@ -103,7 +110,7 @@ impl RecordQuery {
             after: optional(params, "after", str::parse)?,
             before: optional(params, "before", str::parse)?,
             reads_forward: param(params, "forward") == "true",
-            count: count.unwrap_or(DEFAULT_COUNT).clamp(1, MAX_COUNT),
+            count,
             formats: formats(params),
             is_read_committed: match param(params, "aborted") {
                 "" | "mark" => false,
@@ -202,7 +209,7 @@ mod tests {
 
     #[test]
     fn an_invalid_parameter_is_named() {
-        assert_eq!(parse("count", "9999").unwrap().count, MAX_COUNT);
+        assert!(parse("count", "9999").unwrap_err().starts_with("count"));
         for name in [
             "partition",
             "count",
@@ -211,6 +218,8 @@ mod tests {
             "after",
             "filter",
             "aborted",
+            "as",
+            "key_as",
         ] {
             assert!(parse(name, "x").unwrap_err().starts_with(name), "{name}");
         }

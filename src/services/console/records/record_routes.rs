@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Redirect, Response};
@@ -15,6 +14,7 @@ use axum::{Extension, Json};
 use serde_json::json;
 
 use crate::admission::viewer::Viewer;
+use crate::records::export::{self, FileFormat};
 use crate::records::memory::leased_body;
 use crate::records::pager::Direction;
 use crate::records::record::{Formats, ListedRecord};
@@ -27,6 +27,7 @@ use crate::state::{ConsoleState, MAX_TAILS};
 use crate::topics::topic_pages::path;
 use crate::topics::topic_routes::require_topic;
 use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_parameters::Parameter::{Flag, Text};
 use dohle_net::http_routes::Routes;
 use dohle_pages::response::{PageError, Params, json_response};
 
@@ -43,6 +44,16 @@ const TAIL_BUDGET: Budget = Budget {
     first_offsets: 32,
 };
 
+/// The parameters that select and decode records, followed by a route's own.
+macro_rules! record_parameters {
+    ($($own:expr),*) => {
+        &[
+            Text("partition"), Text("from"), Text("to"), Text("after"), Text("before"), Text("count"), Text("key"), Text("value"),
+            Text("filter"), Text("case"), Text("aborted"), Text("as"), Text("key_as"), Text("zone"), $($own),*
+        ]
+    };
+}
+
 pub(crate) fn routes() -> Routes<ConsoleState> {
     Routes::default()
         .get("/console/topics/{topic}", CONSOLE_READ, get(list_page))
@@ -53,8 +64,19 @@ pub(crate) fn routes() -> Routes<ConsoleState> {
         )
         .get("/console/topics/{topic}/tail", CONSOLE_READ, get(tail))
         .get("/topics/{topic}/messages", CONSOLE_READ, get(list_json))
+        .taking(record_parameters![
+            Flag("all"),
+            Flag("cursors"),
+            Flag("forward")
+        ])
         .get("/topics/{topic}/messages.csv", CONSOLE_READ, get(list_csv))
+        .taking(record_parameters![
+            Flag("all"),
+            Flag("forward"),
+            Text("columns")
+        ])
         .get("/topics/{topic}/search", CONSOLE_READ, get(search_json))
+        .taking(record_parameters![])
 }
 
 fn open(
@@ -226,7 +248,11 @@ async fn list_json(
     Path(topic): Path<String>,
     params: Params,
 ) -> Response {
-    let mut page = match read(open(&state, &viewer, &topic, &params), PAGE_TIME).await {
+    let source = open(&state, &viewer, &topic, &params);
+    if param(&params, "all") == "true" {
+        return export_all(source, &params, FileFormat::JsonLines).await;
+    }
+    let mut page = match read(source, PAGE_TIME).await {
         Ok((_, page)) => page,
         Err(error) => return json_response::<()>(Err(error)),
     };
@@ -256,39 +282,38 @@ async fn list_csv(
     params: Params,
 ) -> Response {
     let source = open(&state, &viewer, &topic, &params);
-    let response = match source {
-        Ok(source) if param(&params, "all") == "true" => spreadsheet::all_matches(source)
-            .await
-            .map(|body| csv_response(&topic, body)),
-        source => read(source, EXPORT_TIME).await.map(|(query, mut page)| {
-            let suffix = if is_incomplete(&page) {
-                "-incomplete"
-            } else {
-                ""
-            };
-            let body = leased_body(
-                spreadsheet::csv(&page.records, &query.columns),
-                page.lease.take(),
-            );
-            flag_incomplete(
-                csv_response(&format!("{topic}{suffix}"), body.into()),
-                &page,
-            )
-        }),
+    if param(&params, "all") == "true" {
+        return export_all(source, &params, FileFormat::Csv).await;
+    }
+    let (query, mut page) = match read(source, EXPORT_TIME).await {
+        Ok(found) => found,
+        Err(error) => return json_response::<()>(Err(error)),
     };
-    response.unwrap_or_else(|error| json_response::<()>(Err(error)))
+    let name = match is_incomplete(&page) {
+        true => format!("{topic}-incomplete"),
+        false => topic,
+    };
+    let csv = spreadsheet::csv(&page.records, &query.columns);
+    let body = leased_body(csv, page.lease.take());
+    flag_incomplete(FileFormat::Csv.attachment(&name, body.into()), &page)
 }
 
-fn csv_response(name: &str, body: Body) -> Response {
-    // Topic names need no escaping in a header.
-    let headers = [
-        (header::CONTENT_TYPE, "text/csv; charset=utf-8".to_owned()),
-        (
-            header::CONTENT_DISPOSITION,
-            format!("attachment; filename=\"{name}.csv\""),
-        ),
-    ];
-    (headers, body).into_response()
+async fn export_all(
+    source: Result<Arc<RecordSource>, PageError>,
+    params: &Params,
+    format: FileFormat,
+) -> Response {
+    let export = async {
+        let source = source?;
+        let mut of_pages = ["count", "cursors", "forward"].into_iter();
+        if let Some(name) = of_pages.find(|name| params.contains_key(*name)) {
+            let message = format!("{name}: cannot be combined with all=true");
+            return Err(PageError::BadRequest(message));
+        }
+        export::all_matches(source, format).await
+    };
+    let response = export.await;
+    response.unwrap_or_else(|error| json_response::<()>(Err(error)))
 }
 
 async fn search_json(

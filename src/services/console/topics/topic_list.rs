@@ -25,6 +25,7 @@ use dohle_controller::topic_image::TopicImage;
 use dohle_explain::tiers::Usage;
 use dohle_host::task::spawn_blocking;
 use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_parameters::Parameter::Text;
 use dohle_net::http_routes::Routes;
 use dohle_pages::components::{Tone, badge, bytes, empty, grouped, or_dash, segment, trouble};
 use dohle_pages::response::{PageError, Params, json_response};
@@ -84,6 +85,15 @@ pub(crate) fn routes() -> Routes<ConsoleState> {
     Routes::default()
         .get("/console/topics", CONSOLE_READ, get(show))
         .get("/topics", CONSOLE_READ, get(as_json))
+        .taking(&[
+            Text("find"),
+            Text("case"),
+            Text("from"),
+            Text("sort"),
+            Text("order"),
+            Text("offset"),
+            Text("internal"),
+        ])
 }
 
 #[derive(Debug, Clone)]
@@ -129,6 +139,9 @@ impl Selection {
                 _ => return Err(invalid("internal", "show or hide")),
             },
             is_ascending: match param("order") {
+                "desc" if sort.is_none() => {
+                    return Err(invalid("order", "asc, when sorting by name"));
+                }
                 "" | "desc" => false,
                 "asc" => true,
                 _ => return Err(invalid("order", "asc or desc")),
@@ -237,7 +250,10 @@ fn select(
             .collect();
         next_offset = (topics.len() > PAGE_SIZE).then(|| selection.offset + PAGE_SIZE);
     } else {
-        topics = matching.take(PAGE_SIZE + 1).collect();
+        topics = matching
+            .skip(selection.offset)
+            .take(PAGE_SIZE + 1)
+            .collect();
         next = topics.get(PAGE_SIZE).map(|topic| topic.name.to_string());
     }
     topics.truncate(PAGE_SIZE);
@@ -422,6 +438,7 @@ mod tests {
             ("sort", "name", true),
             ("sort", "weight", false),
             ("order", "up", false),
+            ("order", "desc", false),
             ("offset", "-1", false),
         ] {
             let params = BTreeMap::from([(name.to_owned(), value.to_owned())]);

@@ -24,6 +24,7 @@ use dohle_net::http::HttpState;
 use dohle_net::http_access::Access;
 use dohle_net::http_caller::Caller;
 use dohle_net::http_gate::{Audience, CONSOLE_READ, Class};
+use dohle_net::http_parameters::Parameter::{self, Bare, Flag, Text};
 use dohle_net::http_routes::Routes;
 use dohle_node::Node;
 use dohle_node::hooks::Hooks;
@@ -39,10 +40,14 @@ pub fn register(tables: &Tables, hooks: &mut Hooks) {
 }
 
 pub fn routes(tables: &Tables) -> Routes {
+    const CHANGE: &[Parameter] = &[Text("name"), Text("topic"), Text("table"), Flag("dry_run")];
     Routes::default()
         .get("/tables", Class::Read(Audience::Operators), get(show))
+        .taking(&[Text("name"), Bare("all")])
         .delete("/tables", Class::Administer, delete(changes::drop_table))
+        .taking(CHANGE)
         .put("/tables/owner", Class::Administer, put(changes::take_over))
+        .taking(CHANGE)
         .filtered()
         .map(|router| router.route_layer(Extension(tables.clone())))
 }

@@ -58,11 +58,13 @@ pub fn routes(tables: &Tables) -> Routes {
             Class::Probe,
             post(refuse_token_request),
         )
+        .with_foreign_parameters()
         .any(
             "/iceberg/v1/{*resource}",
             Class::Read(Audience::Clients),
             any(handler),
         )
+        .with_foreign_parameters()
         .filtered()
         .rejecting_with(|denied, _| Box::pin(login_error(denied.into_response())))
 }

@@ -3,9 +3,7 @@
 //! * `GET /links?defaults=true`
 //! * `PUT /links/<name>?from=&topics=&command_config=&access=false`
 //! * `DELETE /links/<name>`
-//! * `PUT /links/<name>/promotion?topics=a,b&group=g&as_it_is=true&cancel=true`. Where `GET /links` hides names from anonymous
-//!   callers, a promotion requires the header `Dohle-Authenticated-Reads: true`. Release 0.1's `dohle link promote` polls without
-//!   credentials, and would report success when it does not find its topic.
+//! * `PUT /links/<name>/promotion?topics=a,b&group=g&as_it_is=true&cancel=true`
 //! * `PUT /links/<name>/reverse?on=true` (or `false`, or `finish`)
 //! * `PUT /links/<name>/access?apply=true`
 
@@ -13,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::extract::{Path, Query, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, put};
 use axum::{Extension, Json};
@@ -25,29 +23,41 @@ use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{Link, LinkCommand, MirrorState, Promote, Returns, Reverse};
 use dohle_net::http::{HttpState, changed};
-use dohle_net::http_caller::{AUTHENTICATED_READS_HEADER, Caller, Denied};
+use dohle_net::http_caller::{Caller, Denied};
 use dohle_net::http_gate::Class;
+use dohle_net::http_parameters::Parameter::{Flag, Repeated, Text};
 use dohle_net::http_routes::Routes;
 use dohle_node::clients::audit_trail::Watch;
 
 /// The timeout for requests to the source cluster.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-const NEEDS_AUTHENTICATED_READS: &str = "cannot start the promotion: this node hides topic names from anonymous requests, \
-    so this client may be unable to follow the promotion. Use `dohle link promote` from version 0.2.0 or later. \
-    In a script, read /links with credentials, and add the header `Dohle-Authenticated-Reads: true` to this request\n";
-
 type QueryParams = BTreeMap<String, String>;
 
 pub(crate) fn routes(service: &ClusterLinks) -> Routes {
     Routes::default()
         .get("/links", Class::Probe, get(shown))
+        .taking(&[Flag("defaults")])
         .filtered()
         .put("/links/{link}", Class::Administer, put(create))
+        .taking(&[
+            Text("from"),
+            Text("topics"),
+            Text("command_config"),
+            Flag("access"),
+        ])
         .delete("/links/{link}", Class::Administer, delete(remove))
         .put("/links/{link}/promotion", Class::Administer, put(promote))
+        .taking(&[
+            Repeated("topics"),
+            Repeated("group"),
+            Flag("as_it_is"),
+            Flag("cancel"),
+        ])
         .put("/links/{link}/reverse", Class::Administer, put(reverse))
+        .taking(&[Text("on")])
         .put("/links/{link}/access", Class::Administer, put(access))
+        .taking(&[Flag("apply")])
         .map(|router| router.route_layer(Extension(service.clone())))
 }
 
@@ -122,7 +132,6 @@ async fn remove(State(state): State<HttpState>, Path(name): Path<String>) -> Res
 async fn promote(
     Extension(service): Extension<ClusterLinks>,
     caller: Caller,
-    headers: HeaderMap,
     State(state): State<HttpState>,
     Path(link): Path<String>,
     Query(words): Query<Vec<(String, String)>>,
@@ -144,21 +153,11 @@ async fn promote(
             "group" => promote.groups.push(value),
             "as_it_is" => promote.as_it_is = value == "true",
             "cancel" => promote.cancels = value == "true",
-            // A mistyped parameter must not cause everything to be promoted.
-            _ => {
-                return (
-                    StatusCode::BAD_REQUEST,
-                    format!("unknown parameter {key}\n"),
-                )
-                    .into_response();
-            }
+            // The gate has rejected any other name.
+            _ => {}
         }
     }
     let preconditions = async {
-        if may_poll_anonymously(&promote, &headers) && caller.needs_credentials_for_names() {
-            let message = NEEDS_AUTHENTICATED_READS.to_owned();
-            return Err((StatusCode::BAD_REQUEST, message));
-        }
         let checked =
             tokio::time::timeout(RESPONSE_TIMEOUT, service.check_promotion(node, &promote)).await;
         let silent = "the source cluster is not responding. If it is permanently unavailable, use --as-it-is";
@@ -201,12 +200,6 @@ pub fn authorize(caller: &Caller, image: &MetadataImage, promote: &Promote) -> R
     is_allowed.then_some(()).ok_or(denied)
 }
 
-/// Whether the client might poll `GET /links` without credentials after this request. No client polls after a cancellation.
-fn may_poll_anonymously(promote: &Promote, headers: &HeaderMap) -> bool {
-    let marker = headers.get(AUTHENTICATED_READS_HEADER);
-    !promote.cancels && marker.is_none_or(|value| value.as_bytes() != b"true")
-}
-
 async fn reverse(
     State(state): State<HttpState>,
     Path(link): Path<String>,
@@ -247,31 +240,7 @@ async fn access(
 
 #[cfg(test)]
 mod tests {
-    use axum::http::HeaderValue;
-
     use super::*;
-
-    #[test]
-    fn a_promotion_needs_the_marker_and_a_cancellation_does_not() {
-        let table = [
-            (false, None, true),
-            (false, Some("false"), true),
-            (false, Some("true"), false),
-            (true, None, false),
-        ];
-        for (cancels, marker, expected) in table {
-            let promote = Promote {
-                cancels,
-                ..Promote::default()
-            };
-            let mut headers = HeaderMap::new();
-            if let Some(marker) = marker {
-                headers.insert(AUTHENTICATED_READS_HEADER, HeaderValue::from_static(marker));
-            }
-            let found = may_poll_anonymously(&promote, &headers);
-            assert_eq!(found, expected, "{cancels} {marker:?}");
-        }
-    }
 
     #[tokio::test]
     async fn a_topic_that_appears_during_the_wait_is_authorized_too() {

@@ -110,6 +110,7 @@ fn routes(registry: &Arc<Registry>, classify: Classify) -> Routes {
     let handler = move |State(http), caller, request| handle(serving, http, caller, request);
     Routes::default()
         .fallback(classify, DECLARED, any(handler))
+        .with_foreign_parameters()
         .filtered()
         .rejecting_with(move |denied, parts| {
             http_audit::note_via(Via::Registry);
@@ -223,6 +224,10 @@ async fn dispatch(
         Request::ClusterId => {
             let clusters = json!({ "kafka-cluster": node.metadata().cluster_id(), "schema-registry-cluster": "schema-registry" });
             return Ok(json!({ "scope": { "path": [], "clusters": clusters } }).to_string());
+        }
+        // This route is no part of Confluent's API.
+        Request::Owner(_) if parts.uri.query().is_some_and(|query| !query.is_empty()) => {
+            return Err(Error::new(400, "This route accepts no parameters."));
         }
         Request::Owner(wanted) => return owner::serve(registry, node, *wanted).await,
         Request::Read(query) => query.is_stable(),

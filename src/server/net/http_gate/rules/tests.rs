@@ -16,7 +16,7 @@ const CLASSES: [Class; 10] = [
 ];
 
 fn for_every_case(check: impl Fn(Policy, &Login, Source)) {
-    for bits in 0..1_u32 << 9 {
+    for bits in 0..1_u32 << 10 {
         let bit = |at: u32| bits & (1 << at) != 0;
         let policy = Policy {
             has_users: bit(0),
@@ -24,13 +24,14 @@ fn for_every_case(check: impl Fn(Policy, &Login, Source)) {
             has_password: bit(2),
             administration_needs_token: bit(1) && bit(3),
             is_reachable: bit(4),
-            metrics_need_login: true,
+            metrics_need_login: Some(true),
             has_joined: bit(5),
         };
         let source = Source {
             is_local: bit(6),
             is_own_host: bit(7),
             is_browser: bit(8),
+            is_external: bit(9),
         };
         let logins = match policy.has_users {
             true => [
@@ -62,7 +63,8 @@ fn no_class_admits_a_caller_whom_the_console_rejects() {
         };
         for class in CLASSES {
             let mut console = policy;
-            console.has_password &= class.audience() != Audience::Clients;
+            console.has_password &=
+                class.audience() != Audience::Clients || source.is_external && class.is_change();
             if let Class::Configure(operation) = class {
                 console.is_reachable |= is_unsecured(policy);
                 console.has_joined |= operation == Operation::AlterConfigs && source.is_local;

@@ -19,9 +19,7 @@ use dohle_net::http_audit;
 use dohle_net::http_caller::Caller;
 use dohle_security::{Operation, ResourceType};
 
-/// Unknown parameters are rejected, so that a misspelled `dry_run` changes nothing.
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 pub(super) struct Change {
     #[serde(alias = "topic", alias = "table")]
     name: String,

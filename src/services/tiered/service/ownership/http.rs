@@ -22,6 +22,7 @@ use super::{Claimant, Gate};
 use crate::store::Store;
 use dohle_controller::tiers::cluster_directory;
 use dohle_net::http_gate::{Audience, Class};
+use dohle_net::http_parameters::Parameter::Flag;
 use dohle_net::http_routes::Routes;
 use dohle_node::Node;
 use dohle_tiered_logic::TierError;
@@ -58,7 +59,6 @@ pub struct BucketStatus {
 pub(crate) type Slot = Arc<OnceLock<Weak<Store>>>;
 
 #[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
 struct TakeOver {
     #[serde(default)]
     force: bool,
@@ -81,6 +81,7 @@ pub(crate) fn routes(slot: &Slot) -> Routes {
     Routes::default()
         .get("/bucket", Class::Read(Audience::Operators), get(show))
         .put("/bucket/owner", Class::Administer, put(change))
+        .taking(&[Flag("force"), Flag("dry_run")])
 }
 
 type Rejection = (StatusCode, String);
