@@ -271,19 +271,41 @@ fn a_typed_password_is_not_echoed_and_the_terminal_is_restored() {
 }
 
 #[test]
-fn a_password_change_warns_about_the_other_mechanism() {
+fn a_password_change_applies_to_every_mechanism_of_the_user() {
+    use dohle_security::scram::ScramMechanism;
     let user = User::new();
-    let warnings = |arguments: &str| {
-        let output = user.run(&format!("users set {arguments}"), b"secret\n");
-        assert!(output.status.success(), "{output:?}");
-        let text = String::from_utf8(output.stderr).unwrap();
-        let lines = text.lines().filter(|line| line.starts_with("warning: "));
-        lines.collect::<String>()
+    let set = |arguments: &str, password: &str| {
+        user.stdout(&format!("users set {arguments}"), password.as_bytes());
+        let image = user.broker.broker(1).unwrap().node.metadata();
+        ScramMechanism::ALL.map(|mechanism| {
+            let stored = image.security().scram("alice", mechanism)?;
+            Some(stored.is_of(mechanism, password))
+        })
     };
-    assert_eq!(warnings("alice --mechanism SCRAM-SHA-512"), "");
-    assert_eq!(warnings("alice --mechanism SCRAM-SHA-512"), "");
-    assert_eq!(warnings("bob"), "");
-    assert!(warnings("alice").contains("SCRAM-SHA-512 password of user alice is unchanged"));
+    assert_eq!(set("alice", "a"), [Some(true), None]);
+    let only = "alice --mechanism SCRAM-SHA-512";
+    assert_eq!(set(only, "b"), [Some(false), Some(true)]);
+    assert_eq!(set("alice", "c"), [Some(true); 2]);
+}
+
+#[test]
+fn a_new_cluster_rejects_a_short_secret() {
+    let user = User::new();
+    let alone = "ensemble.secret=short\nlog.dirs=new\nlisteners=PLAINTEXT://127.0.0.1:0\n";
+    let [own, other] = [(); 2].map(|()| dohle_testkit::ports::free_port().unwrap());
+    let voter = format!("{alone}ensemble.voters=1@127.0.0.1:{own},2@127.0.0.1:{other}");
+    for (options, line) in [
+        (alone, "check n.properties"),
+        (alone, "n.properties"),
+        (voter.as_str(), "n.properties"),
+    ] {
+        fs::write(user.home.path().join("n.properties"), options).unwrap();
+        let output = user.run(line, b"");
+        let text = [output.stdout, output.stderr].concat();
+        let text = String::from_utf8_lossy(&text);
+        assert!(!output.status.success(), "{line}: {text}");
+        assert!(text.contains("at least 16 characters"), "{line}: {text}");
+    }
 }
 
 #[test]

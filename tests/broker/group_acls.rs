@@ -83,3 +83,29 @@ async fn a_delegation_token_cannot_shed_a_users_groups() {
     let denied = DELEGATION_TOKEN_AUTHORIZATION_FAILED.to_be_bytes();
     assert_eq!(response[1..3], denied);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_deny_ends_oauth_logins_on_a_broker_without_a_groups_claim() {
+    let provider = MockProvider::start().await;
+    let broker = provider.start_broker(&["super.users=User:root"]).await;
+    add_acl(&broker, "User:alice", "*", Permission::Allow).await;
+    add_acl(&broker, "Group:dev", "*", Permission::Allow).await;
+    let token = provider.token(&json!({}));
+    let bearer = format!("Authorization: Bearer {token}\r\n");
+    let callback = provider.authorize(&broker, "/console", json!({})).await;
+    let session = cookie_header(&callback.send(&broker).await.1);
+    let mut connected = broker.connect();
+    topics_over_kafka(&mut connected, &token).unwrap();
+    for is_admitted in [true, false] {
+        assert_eq!(connected.is_served(), is_admitted);
+        let over_kafka = topics_over_kafka(&mut broker.connect(), &token).unwrap_or_default();
+        let (_, over_http) = ask(&broker, "GET /topics", &bearer, "").await;
+        let (_, in_console) = ask(&broker, "GET /console/topics", &session, "").await;
+        for response in [over_kafka, over_http, in_console] {
+            assert_eq!(response.contains("payroll"), is_admitted, "{response}");
+        }
+        add_acl(&broker, "Group:intern", "payroll", Permission::Deny).await;
+    }
+    let super_user = provider.token(&json!({"sub": "root"}));
+    topics_over_kafka(&mut broker.connect(), &super_user).unwrap();
+}

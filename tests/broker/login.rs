@@ -6,14 +6,10 @@ use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use dohle_base::types::NodeId;
 use dohle_broker::Broker;
-use dohle_controller::command::{AlterConfigOp, Command, RegisterBroker};
+use dohle_controller::command::{AlterConfigOp, Command};
 use dohle_controller::delta::ConfigResource;
-use dohle_controller::features;
-use dohle_controller::records::{
-    BrokerEndpoint, ConfigResourceType, DirectoryId, SecurityProtocol,
-};
+use dohle_controller::records::ConfigResourceType;
 use dohle_metadata_driver::peers::broker_connection::{BrokerConnection, Caller};
 use dohle_protocol::messages::ListOffsetsRequest;
 use dohle_testkit::certificates::Identity;
@@ -21,7 +17,6 @@ use dohle_testkit::wait;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use uuid::Uuid;
 
 use crate::TestNode;
 
@@ -104,13 +99,11 @@ async fn a_client_logs_in_and_reauthenticates_as_the_same_user() {
     assert_eq!(client.authenticate(b"\0c\0d"), Some(58));
     assert_eq!(client.next_frame(), None);
     // Re-authenticate as a cluster node, which must fail regardless of the credentials.
-    for mechanism in ["DOHLE-SERVER-KEY", "DOHLE-SERVER"] {
-        let mut client = broker.connect();
-        client.handshake(1, "PLAIN");
-        assert_eq!(client.authenticate(b"\0a\0b"), Some(0));
-        assert_eq!(client.handshake(1, mechanism), Some(0));
-        assert_eq!(client.authenticate(&[0; 68]), None);
-    }
+    let mut client = broker.connect();
+    client.handshake(1, "PLAIN");
+    assert_eq!(client.authenticate(b"\0a\0b"), Some(0));
+    assert_eq!(client.handshake(1, "DOHLE-SERVER-KEY"), Some(0));
+    assert_eq!(client.authenticate(&[0; 68]), None);
     // Use a wrong password.
     let mut client = broker.connect();
     client.handshake(1, "PLAIN");
@@ -239,63 +232,10 @@ async fn a_token_signed_by_a_trusted_key_is_accepted() {
     assert_eq!(client.next_frame(), None);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_key_in_the_metadata_lets_in_servers_of_earlier_releases_alone() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = Identity::self_signed("broker", "localhost").write(&dir.path().join("server.pem"));
-    let options = [
-        ("listeners", "SASL_SSL://127.0.0.1:0"),
-        ("listener.name.sasl_ssl.plain.sasl.jaas.config", USERS),
-        ("ssl.keystore.location", store.as_str()),
-    ];
-    let broker = start(&options);
-    let endpoint = BrokerEndpoint {
-        name: "SASL_SSL".into(),
-        host: "127.0.0.1".into(),
-        port: broker.listeners[0].address.port(),
-        security_protocol: SecurityProtocol::SaslSsl,
-    };
-    let older = RegisterBroker {
-        ensemble_certificate: None,
-        lease_ms: None,
-        id: NodeId(2),
-        incarnation: Uuid::from_u128(2),
-        cluster_id: broker.node.metadata().cluster_id().to_owned(),
-        // With this broker's own port, its probe of the other broker would count as a rejected login.
-        endpoints: vec![BrokerEndpoint {
-            port: 1,
-            ..endpoint.clone()
-        }],
-        rack: None,
-        features: features::supported(),
-        directories: vec![DirectoryId(Uuid::from_u128(200))],
-        fenced: false,
-        cordoned_directories: None,
-        observes: None,
-        reads: Some(2),
-        durable_acks: None,
-        ended_cleanly: None,
-        process_key: None,
-    };
-    let registered = broker.node.submit(Command::RegisterBroker(older));
-    registered.await.unwrap();
-    let image = broker.node.metadata();
-    let cluster_key = image.security().server_key().unwrap();
-    for (node, key, gets_in) in [
-        (2, cluster_key, true),
-        (2, &[0; 32][..], false),
-        // Node 1 has its own key, and node 3 does not exist.
-        (1, cluster_key, false),
-        (3, cluster_key, false),
-    ] {
-        let connection = BrokerConnection::open(&endpoint, "x".into(), 1 << 20);
-        let mut connection = connection.await.unwrap();
-        let logged_in = connection.log_in(NodeId(node), key).await;
-        assert_eq!(logged_in.is_ok(), gets_in, "{node}");
-    }
-    // The rejected client could be a node whose metadata lacks this process's key.
-    assert_eq!(broker.node.own_keys.times_unheard(), 1);
-    request_as_broker(&broker).await;
+#[test]
+fn the_key_in_the_metadata_is_no_login() {
+    let broker = start(&[]);
+    assert_eq!(broker.connect().handshake(1, "DOHLE-SERVER"), Some(33));
 }
 
 #[tokio::test(flavor = "multi_thread")]

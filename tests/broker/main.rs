@@ -42,6 +42,7 @@ mod quotas;
 mod registry;
 mod replace_node;
 mod replica_sessions;
+mod revocation;
 mod secrets;
 mod share_groups;
 mod single_sign_on;

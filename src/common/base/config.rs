@@ -52,7 +52,7 @@ mod value_warnings;
 
 pub use broker::{BrokerConfig, Origin, impose};
 pub use core_options::BrokerOptions;
-pub use ensemble::{CredentialMode, EnsembleVoter, HostPort, Password};
+pub use ensemble::{CredentialMode, EnsembleVoter, HostPort, Password, PlaintextPeers};
 pub use environment::{FOR_SCRIPTS as VARIABLES_OF_SCRIPTS, option_of as option_of_variable};
 pub use group_options::{GROUP_OPTIONS, GroupConfig};
 pub use listener::{Listener, ProtocolMap, SecurityProtocol};

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{BucketError, ErrorKind, Listing, MAX_LISTED, MAX_READ_BYTES, Object, UPLOAD_SUFFIX};
+use dohle_base::disk::private;
 
 /// Writeback starts after each chunk, so that there is never much dirty data to delay the flushes of the broker's logs.
 const WRITE_CHUNK_BYTES: usize = 1 << 20;
@@ -85,7 +86,7 @@ impl Folder {
         let inspect = || -> io::Result<()> {
             let known = *self.known_root.lock();
             if known.is_none() && may_create && !self.root.is_dir() {
-                fs::create_dir_all(&self.root)?;
+                private::create_data_dir_all(&self.root)?;
                 self.root.parent().map_or(Ok(()), sync_directory)?;
             }
             let found = identity(&fs::metadata(&self.root)?);
@@ -140,7 +141,7 @@ impl Folder {
         {
             let parent = directory.clone();
             directory.push(part);
-            match fs::create_dir(&directory) {
+            match private::create_data_dir(&directory) {
                 Ok(()) => sync_directory(&parent)?,
                 Err(error) if error.kind() == IoKind::AlreadyExists => {}
                 Err(error) => return Err(error),

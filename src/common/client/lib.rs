@@ -381,6 +381,14 @@ impl Client {
         })
     }
 
+    /// The SCRAM mechanism with which this client logs in.
+    pub fn scram_mechanism(&self) -> Option<dohle_security::scram::ScramMechanism> {
+        match &self.options.login {
+            Some(Login::Scram(user)) => Some(user.mechanism),
+            _ => None,
+        }
+    }
+
     /// Fetches the metadata of these topics, or of all. With `creates`, missing topics are auto-created if the brokers allow it.
     pub fn metadata<'a>(
         &'a self,

@@ -48,6 +48,7 @@ impl ClientTls {
             ssl_keystore_key: node.ssl_keystore_key.clone(),
             ssl_keystore_certificate_chain: node.ssl_keystore_certificate_chain.clone(),
             ssl_key_password: node.ssl_key_password.clone(),
+            ssl_weak_certificates_allowed: node.ssl_weak_certificates_allowed,
             ..BrokerOptions::default()
         };
         Self {
@@ -85,7 +86,9 @@ impl ClientTls {
             }
         }
         let mut options = BrokerOptions::clone(&own);
-        options.ssl_weak_certificates_allowed &= shared.ssl_weak_certificates_allowed;
+        if !own.is_set("ssl.weak.certificates.allowed") {
+            options.ssl_weak_certificates_allowed = shared.ssl_weak_certificates_allowed;
+        }
         let has_trust_store = options.ssl_truststore_location.is_some()
             || text(&options.ssl_truststore_certificates).is_some();
         Ok(match has_trust_store {
@@ -105,8 +108,6 @@ impl ClientTls {
             ssl_truststore_location: shared.ssl_truststore_location.clone(),
             ssl_truststore_password: shared.ssl_truststore_password.clone(),
             ssl_truststore_certificates: shared.ssl_truststore_certificates.clone(),
-            ssl_weak_certificates_allowed: own.ssl_weak_certificates_allowed
-                && shared.ssl_weak_certificates_allowed,
             ..own
         };
         Self {

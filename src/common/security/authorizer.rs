@@ -156,6 +156,16 @@ impl Authorizer {
         *self != Authorizer::AllowAll
     }
 
+    /// `principal` has the form `User:NAME`.
+    pub fn is_super_user(&self, principal: &str) -> bool {
+        matches!(self, Self::Standard { super_users, .. } if super_users.contains(principal))
+    }
+
+    /// Whether a deny ACL could apply to this user through a group, so that a login with unknown groups would bypass it.
+    pub fn needs_groups(&self, acls: &AclSet, user: &Principal) -> bool {
+        self.is_on() && acls.denies_a_group() && !self.is_super_user(&user.to_string())
+    }
+
     /// An authorizer that allows only what `super.users` or an ACL explicitly allows, even for resources without ACLs.
     pub fn strict(&self) -> Self {
         let mut strict = self.clone();

@@ -74,12 +74,6 @@ impl Accounts for Everybody {
         // The result does not depend on which node the first message names.
         Some(&[])
     }
-    fn server_key(&self, _: NodeId) -> Option<&[u8]> {
-        Some(&[9; 32])
-    }
-    fn needs_own_key(&self, _: NodeId) -> bool {
-        false
-    }
     fn may_double_nonce(&self) -> bool {
         true
     }
@@ -106,7 +100,6 @@ pub fn login(data: &[u8]) {
         1 => Mechanism::Scram(ScramMechanism::Sha256),
         2 => Mechanism::Scram(ScramMechanism::Sha512),
         3 => Mechanism::OauthBearer,
-        4 => Mechanism::Server,
         _ => Mechanism::ServerKey,
     };
     let Some(accounts) = Everybody::new() else {

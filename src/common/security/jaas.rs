@@ -37,6 +37,19 @@ impl PlainUsers {
         self.0.is_empty()
     }
 
+    /// A copy with only this user.
+    pub(crate) fn only(&self, user: &str) -> Self {
+        let entry = self.0.get_key_value(user).into_iter();
+        let entry = entry.map(|(user, password)| (user.clone(), password.clone()));
+        Self(entry.collect_map())
+    }
+
+    /// Whether every user of `other` has the same password here.
+    pub fn includes(&self, other: &Self) -> bool {
+        let mut users = other.0.iter();
+        users.all(|(user, password)| self.0.get(user) == Some(password))
+    }
+
     /// Checks the user's password in constant time. As in Kafka, an empty name or password is always rejected, whatever is configured.
     pub fn accepts(&self, user: &str, password: &str) -> bool {
         let known = self.0.get(user);

@@ -6,7 +6,7 @@
 //! 3. The broker offers its security layers in a wrap token. Like Kafka, it offers only "no security layer".
 //! 4. The client confirms the layer in a wrap token, and is then authenticated.
 //!
-//! As in Kafka, the user name comes from the ticket alone, and the session may outlast the ticket. The authorization id in step 4
+//! As in Kafka, the user name comes from the ticket alone. The authorization id in step 4
 //! and the ticket's authorization data, such as Active Directory's PAC, are ignored.
 
 pub mod client;
@@ -27,7 +27,7 @@ pub use self::replay_cache::ReplayCache;
 pub use self::service::{Service, ServiceSettings};
 pub use self::short_names::ShortNameRules;
 use self::wrap::Context;
-use crate::sasl::Step;
+use crate::sasl::{Identity, Step};
 use crate::{Credential, Principal};
 
 pub const MECHANISM: &str = "GSSAPI";
@@ -67,8 +67,8 @@ pub struct ReplayEntry {
 enum State {
     #[default]
     AwaitingTicket,
-    AwaitingEmptyToken(Context, Principal),
-    AwaitingLayer(Context, Principal),
+    AwaitingEmptyToken(Context, Identity),
+    AwaitingLayer(Context, Identity),
     Finished,
 }
 
@@ -100,7 +100,7 @@ impl Acceptor {
         };
         Ok(Step {
             answer,
-            is: user.map(Into::into),
+            is: user,
             doubled_nonce: false,
         })
     }
@@ -122,6 +122,11 @@ impl Acceptor {
         check_times(&ticket, &authenticator, inputs.now, skew)?;
         let user = Principal::user(&inputs.service.user_name(&ticket.client)?);
         let user = user.with_credential(Credential::with_id("kerberos", &client));
+        // The session ends when a new login with this ticket would fail.
+        let user = Identity {
+            ends_ms: Some(ticket.ends.saturating_add(skew).saturating_mul(1000)),
+            ..user.into()
+        };
         let key = match &authenticator.subkey {
             Some(subkey) => subkey.supported("subkey")?,
             None => session_key.clone(),
@@ -147,7 +152,7 @@ impl Acceptor {
         Ok(messages::ap_reply(session_key.encryption_type(), &reply))
     }
 
-    fn offer_layers(&mut self, context: Context, user: Principal) -> Vec<u8> {
+    fn offer_layers(&mut self, context: Context, user: Identity) -> Vec<u8> {
         // The last three bytes are the maximum message size, which must be 0 without a security layer.
         let offer = context.wrap_token(&[NO_SECURITY_LAYER, 0, 0, 0]);
         self.state = State::AwaitingLayer(context, user);

@@ -17,6 +17,11 @@ pub trait Bearers {
         None
     }
 
+    /// Whether a claim for the groups is configured.
+    fn reads_groups(&self) -> bool {
+        false
+    }
+
     /// The groups in a token that `check` has accepted.
     fn groups(&self, _token: &str) -> Result<UserGroups, Refused> {
         Ok(UserGroups::default())

@@ -4,33 +4,16 @@
 //! three messages: the client's nonce, node id and key; the server's nonce and signature; the client's signature. A signature covers the signer, both
 //! nonces and a secret of the TLS session, so it cannot be replayed, reflected or relayed. A server that has not yet learned the client's key returns
 //! an empty response, and the client retries.
-//!
-//! Nodes that run earlier releases register no key, and a controller that runs such a release drops the keys of other nodes. If the metadata lacks
-//! the key of either node, the two nodes run the same exchange with an HMAC of the shared key that is stored in the cluster metadata. Anyone who can
-//! read a node's disk can obtain the shared key, so it is never accepted when both nodes have their own keys.
-//!
-//! Metadata written by an earlier release may lack a key that other nodes have. The node that owns the key detects this during authentication and
-//! registers again.
 
-use aws_lc_rs::hmac;
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 
 use dohle_base::types::NodeId;
 
 /// The mechanism's name in SaslHandshake. It is not advertised to clients.
-pub const MECHANISM: &str = "DOHLE-SERVER";
-/// The variant that uses per-process keys.
 pub const KEY_MECHANISM: &str = "DOHLE-SERVER-KEY";
 pub const NONCE_BYTES: usize = 32;
-const PROOF_BYTES: usize = 32;
 
 pub type Nonce = [u8; NONCE_BYTES];
-
-/// Derives the key for one connection. `binding` is a secret that only the two ends of the TLS session know, and is empty without TLS. A man in
-/// the middle has a different session with each end, and therefore different keys.
-pub fn channel_key(key: &[u8], binding: &[u8]) -> Vec<u8> {
-    sign(key, binding).as_ref().to_vec()
-}
 
 /// `export` fills its first argument with keying material (RFC 5705) for the label in its second argument.
 pub fn binding<E>(export: impl FnOnce(&mut [u8], &[u8]) -> Result<(), E>) -> Result<Vec<u8>, E> {
@@ -39,16 +22,11 @@ pub fn binding<E>(export: impl FnOnce(&mut [u8], &[u8]) -> Result<(), E>) -> Res
     Ok(binding)
 }
 
-/// The first message.
-pub fn hello(me: NodeId, nonce: &Nonce) -> Vec<u8> {
+/// The start of the first message.
+pub(crate) fn hello(me: NodeId, nonce: &Nonce) -> Vec<u8> {
     let mut message = nonce.to_vec();
     message.extend(me.0.to_be_bytes());
     message
-}
-
-/// The node that the message claims to come from.
-pub fn sender(hello: &[u8]) -> Option<NodeId> {
-    parse_hello(hello).map(|(_, node)| node)
 }
 
 fn parse_hello(message: &[u8]) -> Option<(Nonce, NodeId)> {
@@ -60,37 +38,6 @@ fn transcript(who: &[u8], client: &Nonce, server: &Nonce, node: NodeId) -> Vec<u
     [who, client, server, &node.0.to_be_bytes()].concat()
 }
 
-fn sign(key: &[u8], signed: &[u8]) -> hmac::Tag {
-    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), signed)
-}
-
-fn is_signed(key: &[u8], signed: &[u8], proof: &[u8]) -> bool {
-    hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, key), signed, proof).is_ok()
-}
-
-/// The accepting node's state between its response and the client's proof.
-#[derive(Debug)]
-pub struct Awaited {
-    node: NodeId,
-    transcript: Vec<u8>,
-}
-
-/// The second message, or `None` if the first is malformed.
-pub fn answer(key: &[u8], message: &[u8], nonce: &Nonce) -> Option<(Vec<u8>, Awaited)> {
-    let (theirs, node) = parse_hello(message)?;
-    let proof = sign(key, &transcript(b"server", &theirs, nonce, node));
-    let mut answer = nonce.to_vec();
-    answer.extend(proof.as_ref());
-    let signed = transcript(b"client", &theirs, nonce, node);
-    Some((
-        answer,
-        Awaited {
-            node,
-            transcript: signed,
-        },
-    ))
-}
-
 /// A node that has proved that it has a key of the cluster. There is no other way to construct this type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProvenServer(NodeId);
@@ -98,39 +45,6 @@ pub struct ProvenServer(NodeId);
 impl ProvenServer {
     pub fn node(self) -> NodeId {
         self.0
-    }
-}
-
-impl Awaited {
-    /// Checks the client's proof. Returns `None` if the client does not have the key.
-    pub fn check(&self, key: &[u8], proof: &[u8]) -> Option<ProvenServer> {
-        is_signed(key, &self.transcript, proof).then_some(ProvenServer(self.node))
-    }
-}
-
-/// The third message, or `None` if the server did not prove that it belongs to the cluster.
-pub fn prove(key: &[u8], me: NodeId, nonce: &Nonce, answer: &[u8]) -> Option<Vec<u8>> {
-    let (theirs, proof): (&Nonce, _) = answer.split_first_chunk()?;
-    let is_one = proof.len() == PROOF_BYTES
-        && is_signed(key, &transcript(b"server", nonce, theirs, me), proof);
-    is_one.then(|| {
-        sign(key, &transcript(b"client", nonce, theirs, me))
-            .as_ref()
-            .to_vec()
-    })
-}
-
-/// Which process keys a node's metadata contains: its own, and its peer's.
-#[derive(Debug, Clone, Copy)]
-pub struct KnownKeys {
-    pub own: bool,
-    pub others: bool,
-}
-
-impl KnownKeys {
-    /// Whether the two nodes authenticate each other only by process keys.
-    pub fn are_used(self) -> bool {
-        self.own && self.others
     }
 }
 
@@ -277,56 +191,5 @@ mod tests {
         assert!(there.answer(b"short", &theirs, no_keys).is_none());
         let unheard = there.answer(&[0; 36], &theirs, no_keys).unwrap();
         assert!(unheard.0.is_empty() && unheard.1.is_none());
-    }
-
-    /// Two nodes eventually authenticate each other, regardless of which keys their metadata initially lacks and which release the controller runs,
-    /// and even if only one of them opens connections.
-    #[test]
-    fn two_servers_come_to_know_each_other() {
-        const CLIENT: usize = 0;
-        const SERVER: usize = 1;
-        for (begins, stores_keys) in (0..16).flat_map(|bits| [(bits, true), (bits, false)]) {
-            let mut has = [CLIENT, SERVER]
-                .map(|of| [CLIENT, SERVER].map(|key| begins >> (2 * of + key) & 1 == 1));
-            let logs_in = (0..4).any(|_| {
-                let known = |of: usize| KnownKeys {
-                    own: has[of][of],
-                    others: has[of][1 - of],
-                };
-                let unregistered = match (known(CLIENT).are_used(), known(SERVER).are_used()) {
-                    (true, _) if has[SERVER][CLIENT] => return true,
-                    (false, false) => return true,
-                    // The client uses its process key, which the server does not have.
-                    (true, _) => CLIENT,
-                    // The client uses the cluster key, which the server no longer accepts.
-                    (false, true) => SERVER,
-                };
-                // A node whose own key is missing registers again without being prompted.
-                let missing = [CLIENT, SERVER].into_iter().filter(|of| !has[*of][*of]);
-                let again: Vec<usize> = missing.chain([unregistered]).collect();
-                for key in again {
-                    has.iter_mut().for_each(|image| image[key] = stores_keys);
-                }
-                false
-            });
-            assert!(logs_in, "{begins:04b} {stores_keys}");
-        }
-    }
-
-    #[test]
-    fn a_login_requires_the_key() {
-        let (ours, theirs) = ([1; NONCE_BYTES], [2; NONCE_BYTES]);
-        let me = NodeId(3);
-        let (answered, awaited) = answer(b"key", &hello(me, &ours), &theirs).unwrap();
-        let proof = prove(b"key", me, &ours, &answered).unwrap();
-        assert_eq!(awaited.check(b"key", &proof), Some(ProvenServer(me)));
-        assert_eq!(awaited.check(b"other", &proof), None);
-        // The server's own proof cannot be replayed as the client's.
-        assert_eq!(awaited.check(b"key", &answered[NONCE_BYTES..]), None);
-        assert_eq!(prove(b"other", me, &ours, &answered), None);
-        assert_eq!(prove(b"key", NodeId(4), &ours, &answered), None);
-        assert_ne!(channel_key(b"key", b""), channel_key(b"key", b"x"));
-        assert!(answer(b"key", b"short", &theirs).is_none());
-        assert!(answer(b"key", &[0; NONCE_BYTES + 5], &theirs).is_none());
     }
 }

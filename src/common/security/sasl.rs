@@ -20,8 +20,6 @@ pub enum Mechanism {
     OauthBearer,
     /// Authenticates the cluster's own nodes by their process keys.
     ServerKey,
-    /// Authenticates nodes of earlier releases by the shared key.
-    Server,
 }
 
 impl Mechanism {
@@ -31,14 +29,12 @@ impl Mechanism {
             Self::Scram(mechanism) => mechanism.name(),
             Self::OauthBearer => "OAUTHBEARER",
             Self::ServerKey => peer_login::KEY_MECHANISM,
-            Self::Server => peer_login::MECHANISM,
         }
     }
 
-    /// Looks up a mechanism that the cluster's nodes use.
+    /// Looks up the mechanism that the cluster's nodes use.
     pub fn of_servers(name: &str) -> Option<Self> {
-        let both = [Self::ServerKey, Self::Server];
-        both.into_iter().find(|variant| variant.name() == name)
+        (name == peer_login::KEY_MECHANISM).then_some(Self::ServerKey)
     }
 
     /// Looks up a mechanism that clients may use.
@@ -65,10 +61,6 @@ pub trait Accounts {
     fn end(&self) -> Option<peer_login::End<'_>>;
     /// The process key that another node has registered.
     fn key_of(&self, server: NodeId) -> Option<&[u8]>;
-    /// The cluster's shared key, if `server` is registered and not fenced.
-    fn server_key(&self, server: NodeId) -> Option<&[u8]>;
-    /// Whether this node must authenticate with its process key. If both nodes have process keys, the shared key is not accepted.
-    fn needs_own_key(&self, server: NodeId) -> bool;
     /// Whether SCRAM accepts a duplicated nonce.
     fn may_double_nonce(&self) -> bool;
 }
@@ -84,11 +76,6 @@ pub struct Refusal {
 
 const NO_HELLO: Refusal = Refusal::quiet("malformed first message for inter-broker authentication");
 const NO_SERVER: Refusal = Refusal::quiet("the peer is not a node of this cluster");
-/// The peer used the shared key although both nodes have process keys. Either the peer's metadata lacks this node's process key, or the peer is an
-/// attacker who has read the shared key from a disk.
-pub const SHOWS_OLD_KEY: Refusal = Refusal::quiet(
-    "the peer authenticated with the shared key of earlier releases, which is not accepted once both nodes have per-node keys",
-);
 /// The token may be valid, so the client must be able to retry. The step can be repeated.
 pub const AWAITS_KEY: Refusal = Refusal::quiet(
     "the token's verification key has not been fetched from the identity provider yet; the client can retry",
@@ -102,7 +89,8 @@ impl Refusal {
         }
     }
 
-    fn disclosed(reason: &'static str) -> Self {
+    /// A refusal whose reason the client learns too.
+    pub fn disclosed(reason: &'static str) -> Self {
         let message = Some(format!("Authentication failed: {reason}"));
         Self {
             why: reason,
@@ -111,14 +99,26 @@ impl Refusal {
     }
 }
 
+/// The condition under which a login was accepted. The session ends when it no longer holds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Condition {
+    /// The listener has this user with this password.
+    PlainPassword(PlainUsers),
+    /// The user has this credential.
+    ScramPassword(ScramMechanism, Arc<ScramCredential>),
+    /// The delegation token with this id is valid.
+    DelegationToken(String),
+    /// No deny ACL names a group, because the groups of the user's OAuth token are unknown.
+    NoGroupDeny,
+}
+
 /// An authenticated client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     pub principal: Principal,
     /// When the client's credential expires, in milliseconds since 1970.
     pub ends_ms: Option<i64>,
-    /// The client authenticated with a delegation token.
-    pub by_token: bool,
+    pub condition: Option<Condition>,
 }
 
 impl From<Principal> for Identity {
@@ -126,7 +126,7 @@ impl From<Principal> for Identity {
         Self {
             principal,
             ends_ms: None,
-            by_token: false,
+            condition: None,
         }
     }
 }
@@ -169,7 +169,6 @@ enum State {
     /// The client was sent the error, and must now end the login.
     TokenRefused(Refused),
     ServerSignature(peer_login::AwaitedSignature),
-    ServerProof(NodeId, peer_login::Awaited),
     Over,
 }
 
@@ -279,22 +278,6 @@ impl Login {
                 let server = awaited.check(token).ok_or(NO_SERVER)?;
                 Ok(Step::done(Vec::new(), Principal::from(server)))
             }
-            (Mechanism::Server, State::First) => {
-                let node = peer_login::sender(token).ok_or(NO_HELLO)?;
-                let key = accounts.server_key(node).ok_or(NO_SERVER)?;
-                let (answer, awaited) = peer_login::answer(key, token, random).ok_or(NO_HELLO)?;
-                self.state = State::ServerProof(node, awaited);
-                Ok(Step::more(answer))
-            }
-            (_, State::ServerProof(node, awaited)) => {
-                let key = accounts.server_key(node);
-                let server = key.and_then(|key| awaited.check(key, token));
-                let server = server.ok_or(NO_SERVER)?;
-                if accounts.needs_own_key(node) {
-                    return Err(SHOWS_OLD_KEY);
-                }
-                Ok(Step::done(Vec::new(), Principal::from(server)))
-            }
             (_, State::Over) => Err(Refusal::quiet(
                 "received a SASL token after the exchange had finished",
             )),
@@ -327,10 +310,11 @@ fn plain(token: &[u8], users: &PlainUsers, claimed: &mut Option<String>) -> Resu
     }
     check_acts_for(acts_for, user)?;
     let credential = Credential::of_kind(Mechanism::Plain.name());
-    Ok(Step::done(
-        Vec::new(),
-        Principal::user(user).with_credential(credential),
-    ))
+    let identity = Identity {
+        condition: Some(Condition::PlainPassword(users.only(user))),
+        ..Principal::user(user).with_credential(credential).into()
+    };
+    Ok(Step::done(Vec::new(), identity))
 }
 
 /// Verifies an OAuth token, and returns its user with the user's groups.
@@ -343,6 +327,7 @@ pub fn check_bearer(bearers: &dyn Bearers, token: &str) -> Result<Identity, Refu
     ));
     Ok(Identity {
         ends_ms: Some(bearer.ends_ms),
+        condition: (!bearers.reads_groups()).then_some(Condition::NoGroupDeny),
         ..principal.into()
     })
 }
@@ -377,13 +362,18 @@ fn scram(
                 "the delegation token's owner is not a User principal",
             ))?,
             ends_ms: Some(token.expires_ms),
-            by_token: true,
+            condition: Some(Condition::DelegationToken(token.id.clone())),
         };
         (identity, token.credential(mechanism))
     } else {
         let used = Credential::of_kind(mechanism.name());
-        let identity = Principal::user(&first.user).with_credential(used).into();
-        (identity, accounts.scram(mechanism, &first.user))
+        let stored = accounts.scram(mechanism, &first.user);
+        let condition = |stored| Condition::ScramPassword(mechanism, stored);
+        let identity = Identity {
+            condition: stored.clone().map(condition),
+            ..Principal::user(&first.user).with_credential(used).into()
+        };
+        (identity, stored)
     };
     let credential = credential.ok_or(Refusal::quiet("unknown user"))?;
     check_acts_for(&first.acts_for, &first.user)?;
@@ -437,12 +427,6 @@ mod tests {
         }
         fn key_of(&self, _: NodeId) -> Option<&[u8]> {
             None
-        }
-        fn server_key(&self, server: NodeId) -> Option<&[u8]> {
-            [7, 9].contains(&server.0).then_some(b"key")
-        }
-        fn needs_own_key(&self, server: NodeId) -> bool {
-            server == NodeId(9)
         }
         fn may_double_nonce(&self) -> bool {
             true
@@ -569,27 +553,5 @@ mod tests {
             assert!(refusal.why.contains(reason), "{refusal:?}");
             assert_eq!((login.claimed.as_deref(), refusal.told), (user, None));
         }
-    }
-
-    #[test]
-    fn a_server_of_an_earlier_release_logs_in() {
-        let mut login = Login::new(Mechanism::Server);
-        let hello = peer_login::hello(NodeId(8), &[1; 32]);
-        let refusal = login.step(&hello, &accounts(), &[2; 32]).unwrap_err();
-        assert_eq!(refusal, NO_SERVER);
-        let shows = |me: NodeId, is_right: bool| {
-            let mut login = Login::new(Mechanism::Server);
-            let hello = peer_login::hello(me, &[1; 32]);
-            let step = login.step(&hello, &accounts(), &[2; 32]).unwrap();
-            let mut proof = peer_login::prove(b"key", me, &[1; 32], &step.answer).unwrap();
-            proof.truncate(if is_right { 32 } else { 31 });
-            let step = login.step(&proof, &accounts(), &[3; 32]);
-            step.map(|step| step.is.unwrap().principal.is_server())
-        };
-        assert_eq!(shows(NodeId(7), true), Ok(true));
-        assert_eq!(shows(NodeId(7), false), Err(NO_SERVER));
-        // Node 9 has a process key. Only a client that proves that it has the shared key gets this error.
-        assert_eq!(shows(NodeId(9), true), Err(SHOWS_OLD_KEY));
-        assert_eq!(shows(NodeId(9), false), Err(NO_SERVER));
     }
 }

@@ -10,6 +10,9 @@ use serde_json::{Map, Value};
 
 use crate::jwt::{Refused, Token};
 
+/// Why an OAuth login is rejected while `Authorizer::needs_groups` holds.
+pub const UNKNOWN_GROUPS: Refused = "a deny ACL names a group, but the broker cannot read the token's groups; set sasl.oauthbearer.groups.claim.name on every broker";
+
 const ANY_GROUP: &str = "Group:*";
 const MAX_GROUPS: usize = 1000;
 const MAX_NAME_BYTES: usize = 512;
@@ -79,6 +82,10 @@ impl GroupClaim {
             path: path.map(str::to_owned),
             delimiter: delimiter.to_owned(),
         }
+    }
+
+    pub fn is_set(&self) -> bool {
+        self.path.is_some()
     }
 
     /// The token must have been verified.

@@ -5,7 +5,7 @@
 //! follows the next `Connected`. A message is sent on the connection that it was meant for, or not at all.
 //!
 //! The pure parts are `frame` (size limits), `credentials` (which credentials a node sends and accepts), `handshake` and `secret` (identity and
-//! its proof), `gate` (certificate checks), `pairs` (which of two connections to keep) and `incumbent` (which of two processes keeps a node id).
+//! its proof), `gate` (certificate checks), `reach` (peers without a credential), `pairs` (which of two connections to keep) and `incumbent` (which of two processes keeps a node id).
 //! This module neither interprets messages nor chooses the peers.
 //!
 //! All queues are bounded. If the send queue exceeds its byte limit, the connection is dropped, because the driver never blocks. If the
@@ -16,6 +16,7 @@ mod connection;
 pub mod credentials;
 mod dial;
 pub mod duplicates;
+mod encryption;
 pub mod frame;
 mod gate;
 pub mod handshake;
@@ -25,6 +26,7 @@ pub mod options;
 mod outbound;
 mod owner;
 pub mod pairs;
+mod reach;
 mod secret;
 pub mod tls;
 mod trust;
@@ -52,6 +54,7 @@ use handshake::{Opening, Terms};
 use links::{Claim, Links};
 pub use options::{LinkError, LinkOptions};
 pub use outbound::{Closed, Outbound};
+pub use reach::RemotePeers;
 
 use dohle_base::metrics::{Collect, Metrics, Samples, table};
 use dohle_base::types::NodeId;
@@ -255,6 +258,7 @@ impl<E: From<LinkEvent> + Send + 'static> Shared<E> {
             },
             voters: identity.voters.clone(),
             secret: self.options.secret.clone(),
+            is_plaintext: true,
         }
     }
 

@@ -305,6 +305,10 @@ pub(crate) fn faults(config: &BrokerConfig) -> Vec<BrokerError> {
     if of_links.is_empty() {
         of_links.extend(links(config).err());
     }
+    // With other voters, only the start shows whether their cluster exists.
+    if config.ensemble_voters.len() <= 1 && crate::voters::may_bootstrap_with_short_secret(config) {
+        of_links.push(LinkError::ShortSecret);
+    }
     let links = of_links.into_iter();
     faults.extend(links.map(|error| BrokerError::from(ZabPeerError::from(error))));
     faults
@@ -580,7 +584,7 @@ mod tests {
     fn an_unauthenticated_ensemble_is_reported() {
         let voters = ("ensemble.voters", "1@localhost:9093");
         let open = ("ensemble.plaintext", "true");
-        let secret = ("ensemble.secret", "s");
+        let secret = ("ensemble.secret", "sixteen-or-more-characters");
         let anywhere = ("ensemble.listener", ":9093");
         for (set, is_warned) in [
             (&[voters, open][..], false),

@@ -180,9 +180,6 @@ impl Reconciler {
             .await
             .map_err(|error| error.to_string())?;
         if steps.is_empty() {
-            for user in &managed.kept_passwords {
-                dohle_base::warn!(%user, "existing user keeps a password that differs from declared.users; declare that password, or delete the user");
-            }
             for option in superseded {
                 dohle_base::warn!(%option, "this voter's declared list is older than the cluster's, and is not applied; set the same list on every voter");
             }

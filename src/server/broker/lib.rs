@@ -176,6 +176,7 @@ async fn open_and_start(
     faults: Option<Arc<dyn FaultHook>>,
 ) -> Result<Broker, BrokerError> {
     let config = voters::find(config).await?;
+    voters::check_new_secret(&config).await?;
     security::check_first_users(&config)?;
     security::check_single_sign_on(&config)?;
     let pages = security::pages(&config)?;

@@ -83,22 +83,12 @@ pub(crate) async fn register(
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps the registration current for as long as the process runs.
-pub(crate) async fn keep(node: Arc<Node>, shutdown: watch::Receiver<bool>) {
-    let metadata = node.metadata.clone();
-    let reporting = report_release(metadata.clone(), Arc::clone(&node), shutdown.clone());
-    tokio::join!(reporting, reregister(metadata, node, shutdown));
-}
-
 /// Registers again if another process has registered with this node id.
 ///
 /// The other process must have exited: while it runs, this process is kept out of the ensemble and cannot see the registration. The controller treats the new
 /// registration as a restart, which the local replicas require.
-async fn reregister(
-    metadata: MetadataHandle,
-    node: Arc<Node>,
-    mut shutdown: watch::Receiver<bool>,
-) {
+pub(crate) async fn keep(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
+    let metadata = node.metadata.clone();
     let mut own = None;
     loop {
         let image = metadata.image();
@@ -139,54 +129,6 @@ fn replaced(
         return None;
     }
     own.clone()
-}
-
-/// Reports the metadata format that this release can read, the broker's `log.durable.acks` setting, and its key and certificate.
-///
-/// A controller of an older release drops these fields. The report is therefore repeated to each new controller until the metadata has them, and whenever
-/// another node turns out not to know the key.
-async fn report_release(
-    metadata: MetadataHandle,
-    node: Arc<Node>,
-    mut shutdown: watch::Receiver<bool>,
-) {
-    let mut reported = None;
-    let keys = &node.own_keys;
-    let mut heard = 0;
-    loop {
-        let image = metadata.image();
-        let is_reported = |known: &BrokerRegistration| {
-            known.reads == releases::NEWEST
-                && known.durable_acks.is_some()
-                && known.lease_ms.is_some()
-                && known.process_key == keys.registered()
-                && known.ensemble_certificate.as_deref() == keys.ensemble_subject()
-        };
-        let epoch = Some(metadata.epoch());
-        let unheard = keys.times_unheard();
-        let is_due = |known: &BrokerRegistration| {
-            let is_own = known.incarnation == metadata.incarnation();
-            is_own && (unheard != heard || (reported != epoch && !is_reported(known)))
-        };
-        if let Some(known) = image.broker(node.id).filter(|known| is_due(known)) {
-            let directories = Directories {
-                online: known.directories.clone(),
-                cordoned: None,
-                ended_cleanly: None,
-            };
-            let (config, endpoints) = (node.config(), known.endpoints.clone());
-            match register(&metadata, &config, keys, endpoints, directories).await {
-                Ok(()) => (reported, heard) = (epoch, unheard),
-                Err(error) => {
-                    dohle_base::debug!(%error, "cannot update this broker's registration with the controller; retrying")
-                }
-            }
-        }
-        tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-            _ = shutdown.changed() => return,
-        }
-    }
 }
 
 /// Does nothing if the controller already has these endpoints.

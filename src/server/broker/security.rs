@@ -52,7 +52,7 @@ pub enum SecurityError {
     Listener(#[from] ListenerSecurityError),
     #[error("scram.first.users: {0}")]
     FirstUsers(String),
-    #[error("cannot create the cluster's internal authentication key: {0}")]
+    #[error("cannot create the cluster's internal key: {0}")]
     Begin(String),
 }
 

@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::{BrokerError, ZabPeerError, supervisor};
+use super::{BrokerError, ZabPeerError, security, supervisor};
 use dohle_base::cold::join_all;
 use dohle_base::config::broker::absolute;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::types::NodeId;
 use dohle_controller::tiers::directory_of;
 use dohle_log::ZAB_DIR;
-use dohle_metadata_driver::zab_link::{Address, LinkOptions, voters};
+use dohle_metadata_driver::zab_link::options::is_secret_too_short;
+use dohle_metadata_driver::zab_link::{Address, LinkError, LinkOptions, voters};
 use dohle_zab::{Hello, PROTOCOL_VERSION, Voters};
 use dohle_zab_log::newest_voters;
 
@@ -56,6 +57,32 @@ pub(crate) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, Broke
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// Whether this node has a short secret and no metadata, and may bootstrap a cluster.
+pub(crate) fn may_bootstrap_with_short_secret(config: &BrokerConfig) -> bool {
+    let voters = &config.ensemble_voters;
+    let is_alone = voters.is_empty() && config.ensemble_bootstrap_servers.is_empty();
+    let votes = is_alone || voters.iter().any(|voter| voter.node == config.node_id);
+    votes && security::is_new(config) && is_secret_too_short(config)
+}
+
+/// Fails if a new cluster would get a short secret. A voter with an empty disk may still join the running cluster that has this secret.
+pub(crate) async fn check_new_secret(config: &BrokerConfig) -> Result<(), ZabPeerError> {
+    if !may_bootstrap_with_short_secret(config) {
+        return Ok(());
+    }
+    let options = LinkOptions::of(config)?;
+    for voter in &config.ensemble_voters {
+        let (host, port) = (voter.host.clone(), voter.port);
+        let address = Address { host, port };
+        // No node of a new cluster gets past this check, so any response comes from an existing one.
+        let exchange = voters::exchange(&options, hello(config), &address);
+        if voter.node != config.node_id && exchange.await.is_ok() {
+            return Ok(());
+        }
+    }
+    Err(LinkError::ShortSecret.into())
 }
 
 /// Fails if this node is down, and a majority of its `ensemble.voters` still runs the cluster that has this `directory` in the bucket. A restored

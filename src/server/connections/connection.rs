@@ -49,6 +49,10 @@ use dohle_security::quota::QuotaKey;
 use sharing::ThreadTime;
 
 const API_VERSIONS: i16 = 18;
+/// Fetch and ShareFetch, which can wait for records that are written after the connection's login was revoked.
+const RECORD_APIS: [i16; 2] = [1, 78];
+/// How often a connection without requests checks whether its login was revoked.
+const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a producer has to read its last response before the broker closes the socket.
 const PRODUCER_LINGER: Duration = Duration::from_secs(1);
 
@@ -197,7 +201,7 @@ impl Connection {
         login_audit::closed(&self.node.hooks, || self.actor(), cause);
         if matches!(
             closed,
-            Closed::Shutdown | Closed::KeySpent | Closed::Isolated
+            Closed::Shutdown | Closed::KeySpent | Closed::Isolated | Closed::Revoked
         ) {
             self.linger().await;
         }
@@ -241,7 +245,8 @@ impl Connection {
     async fn run(&mut self, shutdown: &mut watch::Receiver<bool>) -> Result<Closed, Closed> {
         let opened = Instant::now();
         let mut last_active = opened;
-        let first_look = self.login.due().unwrap_or(self.limits.idle);
+        let due = self.login.due();
+        let first_look = due.map_or(self.limits.idle, |due| due.min(REVOCATION_CHECK_INTERVAL));
         let idle = tokio::time::sleep(first_look.min(self.limits.idle));
         tokio::pin!(idle);
         // Registered once, because all connections share the channel's locks.
@@ -253,9 +258,11 @@ impl Connection {
         let mut stopping = *shutdown.borrow_and_update();
         loop {
             stopping |= shutdown.has_changed().unwrap_or(true) && *shutdown.borrow();
+            self.login.check_revocation(&self.node);
             if !stopping && !self.inbox.buffered().is_empty() && self.ending().is_none() {
                 self.start_buffered_requests().await;
             }
+            self.login.check_revocation(&self.node);
             // One of these requests may have dismissed the connection without a response, so nothing else would wake this task.
             let ending = self.ending();
             if let Err(closed) = self.take_finished() {
@@ -317,9 +324,19 @@ impl Connection {
                     }
                     // A connection with a waiting request is not idle, so check again soon.
                     let soonest = Instant::now() + Duration::from_secs(1);
-                    idle.as_mut().reset(deadline.max(soonest).into());
+                    idle.as_mut().reset(self.next_check(opened, deadline.max(soonest)).into());
                 }
             }
+        }
+    }
+
+    /// When to check a connection without requests again. Its login may be overdue or revoked before it becomes idle at `idle_at`.
+    fn next_check(&self, opened: Instant, idle_at: Instant) -> Instant {
+        let soon = idle_at.min(Instant::now() + REVOCATION_CHECK_INTERVAL);
+        match self.login.due() {
+            Some(due) => soon.min(opened + due),
+            None if self.login.is_revocable() => soon,
+            None => idle_at,
         }
     }
 
@@ -327,6 +344,7 @@ impl Connection {
     fn ending(&self) -> Option<Closed> {
         match self.transport.is_spent() {
             true => Some(Closed::KeySpent),
+            false if self.login.is_revoked() => Some(Closed::Revoked),
             false => self.activity.is_dismissed().then_some(Closed::Isolated),
         }
     }
@@ -484,6 +502,10 @@ impl Connection {
     fn take_finished(&mut self) -> Result<(), Closed> {
         while let Some(outcome) = self.pipeline.pop() {
             let done = outcome?;
+            // Other responses are sent, such as the one to a change of the client's own password.
+            if self.login.is_revoked() && RECORD_APIS.contains(&done.api.key) {
+                return Err(Closed::Revoked);
+            }
             dohle_base::debug!(
                 client = %self.transport.peer,
                 api = done.api.name,

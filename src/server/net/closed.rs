@@ -41,6 +41,10 @@ pub enum Closed {
         "this broker is isolated from the cluster; the client should connect to another broker"
     )]
     Isolated,
+    #[error(
+        "the login is no longer valid: its password or delegation token was deleted or replaced, or a new deny ACL names a group that the broker cannot read"
+    )]
+    Revoked,
     #[error("socket error: {0}")]
     Socket(#[from] io::Error),
     #[error("cannot read log data for a response: {0}")]
@@ -74,6 +78,7 @@ impl Closed {
             Closed::OverLimit | Closed::Evicted => "limit",
             Closed::KeySpent => "key_spent",
             Closed::Isolated => "isolated",
+            Closed::Revoked => "revoked",
             Closed::Socket(_) => "socket",
             Closed::Disk(_) => "disk",
             Closed::Frame { .. } => "frame",
@@ -113,6 +118,7 @@ impl Closed {
                 | Closed::Header(_)
                 | Closed::Request(_)
                 | Closed::Login(_)
+                | Closed::Revoked
                 | Closed::Handshake(_)
         ) && !self.is_own_fault()
     }

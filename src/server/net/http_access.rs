@@ -245,6 +245,19 @@ impl Access {
         self.users.get()?.listeners()
     }
 
+    pub(crate) fn users(&self) -> Option<Arc<dyn Users>> {
+        self.users.get().cloned()
+    }
+
+    fn bearer_user(
+        &self,
+        authority: &crate::oauth_keys::Authority,
+        token: &str,
+    ) -> Option<Principal> {
+        let user = check_bearer(authority, token).ok()?.principal;
+        (authority.reads_groups() || !self.users.get()?.needs_groups(&user)).then_some(user)
+    }
+
     /// The user of an OAuth token that a listener accepts. Unsigned tokens are never accepted here.
     async fn oauth_user(&self, token: &str) -> Result<Principal, Refused> {
         let listeners = self.listeners().ok_or(Refused::WrongToken)?;
@@ -257,8 +270,8 @@ impl Access {
             if authority.awaits_key(token) {
                 waiting.push(authority);
                 waits.push(authority.wait_for_key(token));
-            } else if let Ok(identity) = check_bearer(authority, token) {
-                return Ok(identity.principal);
+            } else if let Some(user) = self.bearer_user(authority, token) {
+                return Ok(user);
             }
         }
         let are_fetched = join_all(waits).await;
@@ -266,8 +279,8 @@ impl Access {
         for (authority, is_fetched) in waiting.into_iter().zip(are_fetched) {
             if !is_fetched {
                 refused = Refused::TooSoon;
-            } else if let Ok(identity) = check_bearer(authority, token) {
-                return Ok(identity.principal);
+            } else if let Some(user) = self.bearer_user(authority, token) {
+                return Ok(user);
             }
         }
         Err(refused)

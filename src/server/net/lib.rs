@@ -26,6 +26,7 @@ pub mod login_audit;
 pub mod node_identity;
 pub mod oauth_keys;
 pub mod oauth_tokens;
+mod revocation;
 mod same_site;
 mod sasl_exchange;
 pub mod single_sign_on;

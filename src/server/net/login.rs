@@ -19,6 +19,7 @@ use super::failed_login::{self};
 use crate::closed::Closed;
 use crate::failed_login::FailedLogin;
 use crate::listener_security::{ListenerSecurity, Sasl};
+use crate::revocation::{Current, Revocation};
 use crate::sasl_exchange::{Exchange, SaslMechanism};
 use dohle_api::{self as api, Api};
 use dohle_base::error::ErrorCode;
@@ -34,11 +35,10 @@ use dohle_security::delegation_token::DelegationToken;
 use dohle_security::jaas::PlainUsers;
 use dohle_security::kerberos::INITIAL_TOKEN_TAG;
 use dohle_security::oauth::{Bearers, ClientResponse};
-use dohle_security::peer_login::{End, KnownKeys};
-use dohle_security::sasl::{
-    AWAITS_KEY, Accounts, Identity, Mechanism, Refusal, SHOWS_OLD_KEY, Step,
-};
+use dohle_security::peer_login::End;
+use dohle_security::sasl::{AWAITS_KEY, Accounts, Condition, Identity, Mechanism, Refusal, Step};
 use dohle_security::scram::{ScramCredential, ScramMechanism};
+use dohle_security::user_groups::UNKNOWN_GROUPS;
 use dohle_security::{Principal, peer_login};
 
 const SASL_HANDSHAKE: i16 = 17;
@@ -84,6 +84,8 @@ pub struct Login {
     software: Option<String>,
     /// The channel binding, which only the two ends of the TLS session know.
     binding: Vec<u8>,
+    /// Belongs to the last login, and also applies during a re-authentication.
+    revocation: Option<Box<Revocation>>,
 }
 
 /// The outcome of handling a frame.
@@ -106,12 +108,10 @@ pub struct LoginResponse {
 }
 
 struct KnownAccounts<'a> {
-    me: NodeId,
     image: Arc<MetadataImage>,
     sasl: Option<&'a Sasl>,
     plain_users: Arc<PlainUsers>,
     end: Option<End<'a>>,
-    server_key: Option<Vec<u8>>,
     controller_key: Option<ControllerKey>,
 }
 
@@ -147,19 +147,6 @@ impl Accounts for KnownAccounts<'_> {
             return (key.node == server).then_some(key.public_key.as_slice());
         };
         registered.process_key.as_deref().map(Vec::as_slice)
-    }
-
-    fn server_key(&self, server: NodeId) -> Option<&[u8]> {
-        let registered = self.image.broker(server)?;
-        self.server_key.as_deref().filter(|_| !registered.fenced)
-    }
-
-    fn needs_own_key(&self, server: NodeId) -> bool {
-        let (own, others) = (
-            self.key_of(self.me).is_some(),
-            self.key_of(server).is_some(),
-        );
-        KnownKeys { own, others }.are_used()
     }
 
     fn may_double_nonce(&self) -> bool {
@@ -202,6 +189,31 @@ impl Login {
             stage,
             software: None,
             binding,
+            revocation: None,
+        }
+    }
+
+    /// Whether `check_revocation` can end the session.
+    pub fn is_revocable(&self) -> bool {
+        self.revocation.is_some()
+    }
+
+    /// The result of `check_revocation`.
+    pub fn is_revoked(&self) -> bool {
+        self.revocation
+            .as_deref()
+            .is_some_and(Revocation::is_revoked)
+    }
+
+    /// Compares the login's credential with the current ones.
+    pub fn check_revocation(&mut self, node: &Node) {
+        if let (Some(revocation), Some(sasl)) = (&mut self.revocation, &self.security.sasl) {
+            revocation.check(&Current {
+                image: &node.peek_metadata(),
+                authorizer: &node.authorizer,
+                plain_users: &sasl.plain_users.load(),
+                now_ms: &|| wall_clock().0,
+            });
         }
     }
 
@@ -420,18 +432,12 @@ impl Login {
             return Err(self.login_failure("the SASL mechanism changed during re-authentication"));
         }
         let image = node.metadata();
-        let server_key = image
-            .security()
-            .server_key()
-            .filter(|_| mechanism == SaslMechanism::Other(Mechanism::Server));
         let sasl = self.security.sasl.as_ref();
         let accounts = KnownAccounts {
-            me: node.id,
             end: node.own_keys.process().map(|own| {
                 let binding = self.binding.as_slice();
                 End { own, binding }
             }),
-            server_key: server_key.map(|key| peer_login::channel_key(key, &self.binding)),
             controller_key: ControllerKey::of(&image, node.controller_id()),
             image,
             sasl,
@@ -439,8 +445,11 @@ impl Login {
         };
         let kerberos = self.security.kerberos();
         let mut stepped = tokens.exchange.step(token, &accounts, kerberos, &random);
-        if stepped == Err(SHOWS_OLD_KEY) {
-            node.own_keys.note_unheard();
+        if let Ok(Step { is: Some(is), .. }) = &stepped
+            && is.condition == Some(Condition::NoGroupDeny)
+            && (node.authorizer).needs_groups(accounts.image.security().acls(), &is.principal)
+        {
+            stepped = Err(Refusal::disclosed(UNKNOWN_GROUPS));
         }
         if let (Ok(Step { is: Some(is), .. }), Some(before)) = (&stepped, &tokens.again)
             && !is.principal.is_same_user(&before.is)
@@ -496,7 +505,9 @@ impl Login {
             .filter(|(of, _)| *of == mechanism)
             .map(|(_, limit)| *limit)
             .find(|limit| !limit.is_zero());
-        let shown = identity.ends_ms.map(|ends_ms| {
+        // A Kerberos client that cannot re-authenticate would lose requests when its ticket expires.
+        let applies = may_renew || mechanism != SaslMechanism::Gssapi;
+        let shown = identity.ends_ms.filter(|_| applies).map(|ends_ms| {
             let left = ends_ms.saturating_sub(wall_clock().0);
             Duration::from_millis(u64::try_from(left).unwrap_or(0))
         });
@@ -508,10 +519,12 @@ impl Login {
             mechanism,
             is: identity.principal.clone(),
             kerberos_principal,
-            by_token: identity.by_token,
+            by_token: matches!(identity.condition, Some(Condition::DelegationToken(_))),
             until: limit.map(|limit| Instant::now() + limit),
             may_renew,
         });
+        let watch = |condition| Box::new(Revocation::new(identity.principal.clone(), condition));
+        self.revocation = identity.condition.clone().map(watch);
         limit.unwrap_or_default()
     }
 

@@ -382,6 +382,10 @@ impl Bearers for Authority {
         })
     }
 
+    fn reads_groups(&self) -> bool {
+        self.group_claim.is_set()
+    }
+
     fn groups(&self, token: &str) -> Result<UserGroups, Refused> {
         self.group_claim.read(&Token::parse(token)?)
     }

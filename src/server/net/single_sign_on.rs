@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::external_url::ExternalUrls;
-use crate::http_access::Access;
+use crate::http_access::{Access, Users};
 use crate::listener_security::ListenerSecurityError;
 use crate::oauth_keys::Authority;
 use dohle_base::config::{BrokerConfig, Password, TokenJudge};
@@ -24,11 +24,13 @@ use dohle_host::task::spawn_blocking;
 use dohle_host::wall_clock;
 use dohle_http_client::{HttpClient, HttpError, is_http_url};
 use dohle_security::Principal;
+use dohle_security::oauth::Bearers as _;
 use dohle_security::oidc::{
     Attempt, BrowserRequest, Client, Cookies, LoggedOut, LoginError, Provider, Session,
     SessionUser, Tokens, is_safe_origin,
 };
 use dohle_security::sasl::Mechanism;
+use dohle_security::user_groups::UNKNOWN_GROUPS;
 
 const CALLBACK_PATH: &str = "/console/login/callback";
 /// Marks a bearer token that `attach_session` created from a cookie.
@@ -142,6 +144,7 @@ pub struct HasSession;
 pub struct SingleSignOn {
     registration: Arc<Registration>,
     authority: Arc<Authority>,
+    users: Arc<dyn Users>,
     issuer: String,
     has_password_mechanism: bool,
 }
@@ -166,6 +169,7 @@ impl SingleSignOn {
         Some(Self {
             registration,
             authority,
+            users: access.users()?,
             issuer,
             has_password_mechanism,
         })
@@ -336,6 +340,9 @@ impl SingleSignOn {
         })?;
         if self.registration.logged_out.lock().contains(&user) {
             return Err(LoginError::LoggedOut);
+        }
+        if !self.authority.reads_groups() && self.users.needs_groups(&user.principal) {
+            return Err(LoginError::InvalidToken(UNKNOWN_GROUPS));
         }
         Ok(user)
     }

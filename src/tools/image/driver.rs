@@ -171,7 +171,7 @@ fn prepare(preparation: &Preparation) -> std::io::Result<()> {
 fn give_away(host: &Host<'_>, dirs: &[String], new_owner: (u32, u32)) -> std::io::Result<()> {
     let mut owners = Vec::new();
     for dir in dirs {
-        fs::create_dir_all(dir)?;
+        dohle_base::disk::private::create_data_dir_all(Path::new(dir))?;
         let found = fs::metadata(dir)?;
         if found.uid() == 0 && host.entries(dir).iter().any(|name| name != "lost+found") {
             return Ok(());

@@ -328,7 +328,7 @@ fn allow_tiered_topics(
 
 /// Creates an empty staging directory in a log directory that is empty, or has only the remains of an interrupted import.
 fn begin(dir: &Path, closed: u32) -> Result<PathBuf> {
-    fs::create_dir_all(dir).map_err(at(dir))?;
+    dohle_base::disk::private::create_data_dir_all(dir).map_err(at(dir))?;
     // Deny the permissions that Kafka's directories deny, so that other local users do not gain access to the data.
     let mode = fs::metadata(dir).map_err(at(dir))?.permissions().mode();
     if mode & closed != 0 {
@@ -346,7 +346,7 @@ fn begin(dir: &Path, closed: u32) -> Result<PathBuf> {
         };
         removed.map_err(at(&path))?;
     }
-    fs::create_dir(&unfinished).map_err(at(&unfinished))?;
+    dohle_base::disk::private::create_data_dir(&unfinished).map_err(at(&unfinished))?;
     Ok(unfinished)
 }
 

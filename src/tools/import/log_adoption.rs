@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::kafka_log::{CHECKPOINTS, KafkaLog};
 use super::{Result, at, entries, name_of, run_in_parallel};
+use dohle_base::disk::private::create_data_dir;
 use dohle_base::disk::storage::{RealStorage, write_atomically};
 
 /// The bytes that were hard-linked and copied.
@@ -69,7 +70,7 @@ fn take_log(log: &KafkaLog, place: &Path, links: bool, taken: &Taken) -> Result<
         }
         fs::remove_dir_all(place).map_err(at(place))?;
     }
-    fs::create_dir(place).map_err(at(place))?;
+    create_data_dir(place).map_err(at(place))?;
     let owner = rustix::process::geteuid();
     for file in entries(&log.dir)? {
         let (stem, suffix) = name_of(&file).split_once('.').unwrap_or_default();

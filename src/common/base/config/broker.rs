@@ -51,6 +51,8 @@ pub struct BrokerConfig {
     pub(super) value_files: Vec<(String, PathBuf)>,
     /// Warnings about the translation of the options, which the resulting values do not show.
     pub(super) load_warnings: Vec<super::Warning>,
+    /// Whether `ensemble.secret` is the password of a Kafka controller listener.
+    pub has_derived_secret: bool,
     /// The dynamic configs: the cluster-wide defaults, and this broker's overrides.
     pub(super) cluster: Arc<ConfigOverrides>,
     pub(super) node: Arc<ConfigOverrides>,

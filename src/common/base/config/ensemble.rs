@@ -131,6 +131,12 @@ crate::choice! {
     "allow, prefer, require"
 }
 
+crate::choice! {
+    /// `ensemble.plaintext`.
+    PlaintextPeers { Rejected = "false", Admitted = "true", UnlessClientsLogIn = "auto" }
+    "false, true, auto"
+}
+
 /// A secret, which never appears in logs or responses.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(String);

@@ -313,7 +313,7 @@ fn ensemble_listener(
             if !is_secured(settings) || has_optional_credential(settings) =>
         {
             if settings.get("ensemble.plaintext").is_none() {
-                settings.set("ensemble.plaintext", "true", origin);
+                settings.set("ensemble.plaintext", "auto", origin);
             }
         }
         _ if is_secured(settings)

@@ -130,19 +130,21 @@ impl BrokerConfig {
         self.listeners.len() > 1 && self.is_for_brokers(listener)
     }
 
+    /// Whether a listener requires SASL or a certificate.
+    pub fn authenticates(&self, listener: &str) -> bool {
+        let protocol = self.listener_security_protocol_map.get(listener);
+        let options = self.for_listener(listener, None);
+        let needs_certificate = options.ssl_client_auth == ClientAuth::Required;
+        protocol.is_some_and(|protocol| {
+            protocol.has_sasl() || (protocol.has_tls() && needs_certificate)
+        })
+    }
+
     /// Whether every client must authenticate, with SASL or a certificate. A listener that is reserved for brokers is ignored.
     pub fn knows_its_clients(&self) -> bool {
-        let authenticates = |listener: &Listener| {
-            let protocol = self.listener_security_protocol_map.get(&listener.name);
-            let options = self.for_listener(&listener.name, None);
-            let needs_certificate = options.ssl_client_auth == ClientAuth::Required;
-            protocol.is_some_and(|protocol| {
-                protocol.has_sasl() || (protocol.has_tls() && needs_certificate)
-            })
-        };
         let listeners = self.listeners.iter();
         let mut of_clients = listeners.filter(|listener| !self.is_kept_free(&listener.name));
-        !self.listeners.is_empty() && of_clients.all(authenticates)
+        !self.listeners.is_empty() && of_clients.all(|listener| self.authenticates(&listener.name))
     }
 
     /// Whether this is the inter-broker listener.

@@ -125,6 +125,7 @@ pub fn examine(
     if let Some(password) = &surroundings.controller_password {
         kafka_roles::log_in_controllers(&mut settings, password);
     }
+    let has_own_secret = settings.text("ensemble.secret").is_some();
     match kafka_roles::translate(&mut settings) {
         Ok(warning) => config.load_warnings.extend(warning.map(Warning::from)),
         Err((key, reason)) => {
@@ -132,6 +133,7 @@ pub fn examine(
             faults.push(ConfigError::Option { key, reason });
         }
     }
+    config.has_derived_secret = !has_own_secret && settings.text("ensemble.secret").is_some();
     if format == Format::Properties && settings.get("listeners").is_none() {
         settings.set("listeners", KAFKAS_LISTENERS, Origin::File);
     }

@@ -1,5 +1,7 @@
-//! Files that contain secrets. They are created with owner-only permissions, and files that an earlier release left readable by others are
-//! fixed when they are next accessed.
+//! Permissions of the files that dohle creates.
+//!
+//! Files with secrets are for their owner only, and existing ones are restricted when they are next accessed. New files and directories with records
+//! are closed to other users. Their group's access follows the umask, so that an operator can admit a backup agent or a query engine.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write as _};
@@ -8,6 +10,35 @@ use std::path::Path;
 
 const OWNERS: u32 = 0o700;
 const OTHERS: u32 = 0o077;
+const OWNER_AND_GROUP: u32 = 0o770;
+
+/// Open options for a file that may hold records.
+pub fn data_options() -> OpenOptions {
+    let mut options = File::options();
+    options.mode(OWNER_AND_GROUP & 0o666);
+    options
+}
+
+/// Like `fs::create_dir`, for a directory that may hold records.
+pub fn create_data_dir(dir: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(OWNER_AND_GROUP).create(dir)
+}
+
+/// Like `fs::create_dir_all`, for a directory that may hold records. Its parents get default permissions, and an existing directory keeps its own.
+pub fn create_data_dir_all(dir: &Path) -> io::Result<()> {
+    // `mkdir` cannot create a path that ends with `.`.
+    let dir = dir.components().as_path();
+    let created = match (create_data_dir(dir), dir.parent()) {
+        (Err(error), Some(parent)) if error.kind() == io::ErrorKind::NotFound => {
+            fs::create_dir_all(parent).and_then(|()| create_data_dir(dir))
+        }
+        (created, _) => created,
+    };
+    match created {
+        Err(_) if dir.as_os_str().is_empty() || dir.is_dir() => Ok(()),
+        created => created,
+    }
+}
 
 /// Open options that make a newly created file readable only by its owner.
 pub fn options() -> OpenOptions {
@@ -100,5 +131,21 @@ mod tests {
             (mode(&new), fs::read(&new).unwrap()),
             (0o600, b"h".to_vec())
         );
+    }
+
+    #[test]
+    fn new_data_is_closed_to_other_users_and_existing_directories_are_unchanged() {
+        use crate::disk::storage::{OpenMode, RealStorage, Storage as _};
+        let temp = tempfile::tempdir().unwrap();
+        let of_others = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o007;
+        let dir = temp.path().join("above/data");
+        RealStorage.create_dir_all(&dir).unwrap();
+        let file = dir.join("journal");
+        RealStorage.open(&file, OpenMode::Create).unwrap();
+        assert_eq!((of_others(&dir), of_others(&file)), (0, 0));
+        fs::set_permissions(&dir, Permissions::from_mode(0o755)).unwrap();
+        create_data_dir_all(&dir).unwrap();
+        assert_eq!(of_others(&dir), 0o005);
+        assert!(create_data_dir_all(&file).is_err());
     }
 }

@@ -337,7 +337,7 @@ impl FileSystem for RealFileSystem {
 
 impl Storage for RealStorage {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let file = fs::OpenOptions::new()
+        let file = private::data_options()
             .read(true)
             .write(mode != OpenMode::Read)
             .create(mode == OpenMode::Create)
@@ -428,7 +428,7 @@ impl Storage for RealStorage {
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        fs::create_dir_all(dir).map_err(|error| match error.kind() {
+        private::create_data_dir_all(dir).map_err(|error| match error.kind() {
             io::ErrorKind::AlreadyExists => io::Error::new(error.kind(), "not a directory"),
             _ => error,
         })

@@ -167,6 +167,18 @@ impl AclSet {
         found
     }
 
+    /// Whether a deny ACL has a `Group:` principal.
+    pub(crate) fn denies_a_group(&self) -> bool {
+        const GROUP: &str = "Group:";
+        self.by_name.keys().any(|(resource, _)| {
+            let first = first_of(*resource, PatternType::Literal, "", GROUP);
+            let acls = self.by_principal.range(ByPrincipal(Arc::new(first))..);
+            acls.map(|entry| &entry.0)
+                .take_while(|acl| acl.principal.starts_with(GROUP))
+                .any(|acl| acl.permission == Permission::Deny)
+        })
+    }
+
     /// A deny ACL overrides all allow ACLs.
     pub(crate) fn verdict_with_groups(
         &self,

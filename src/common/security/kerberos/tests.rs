@@ -278,7 +278,9 @@ impl Broker {
         );
         assert_eq!((&step.answer[20..], step.is), (checksum.as_slice(), None));
         let step = self.step(&mut acceptor, &last(&key, flag))?;
-        Ok(step.is.unwrap().principal.name().to_owned())
+        let identity = step.is.unwrap();
+        assert!(identity.ends_ms.is_some(), "a session ends with its ticket");
+        Ok(identity.principal.name().to_owned())
     }
 
     fn log_in(&self, client: Client) -> Result<String, Cause> {

@@ -90,12 +90,6 @@ impl Accounts for Everybody {
     fn key_of(&self, _: NodeId) -> Option<&[u8]> {
         Some(self.registered.public())
     }
-    fn server_key(&self, _: NodeId) -> Option<&[u8]> {
-        Some(b"the cluster's key")
-    }
-    fn needs_own_key(&self, server: NodeId) -> bool {
-        server != NodeId(1)
-    }
     fn may_double_nonce(&self) -> bool {
         true
     }
@@ -225,28 +219,6 @@ fn a_token_is_good_for_users_alone() {
 }
 
 #[test]
-fn the_cluster_key_authenticates_a_server() {
-    let accounts = accounts_of(USER, "alice");
-    let by = |me: NodeId, key: &'static [u8]| {
-        let hello = |_: &[u8]| peer_login::hello(me, &[1; 32]);
-        let last = move |answer: &[u8]| {
-            let proof = peer_login::prove(key, me, &[1; 32], answer);
-            proof.unwrap_or_else(|| vec![0; 32])
-        };
-        log_in(Mechanism::Server, &accounts, &[&hello, &last])
-    };
-    let me = NodeId(1);
-    let server = by(me, b"the cluster's key").unwrap();
-    assert!(server.is_server() && may_do_everything(&server));
-    assert_eq!(server.to_string(), "Server:1");
-    for wrong in [&b""[..], b"the cluster's", b"key"] {
-        assert_eq!(by(me, wrong), None);
-    }
-    let other = by(NodeId(2), b"the cluster's key");
-    assert_eq!(other, None, "it has a key of its own");
-}
-
-#[test]
 fn the_process_key_authenticates_a_server() {
     let accounts = accounts_of(USER, "alice");
     let me = NodeId(1);
@@ -263,6 +235,7 @@ fn the_process_key_authenticates_a_server() {
     };
     let server = by(2).unwrap();
     assert!(server.is_server() && may_do_everything(&server));
+    assert_eq!(server.to_string(), "Server:1");
     assert_eq!(by(1), None, "the other side's own");
     assert_eq!(by(3), None);
 }
@@ -293,7 +266,7 @@ const MADE_IN: [(&str, usize); 14] = [
     ("common/security/kerberos.rs", 1),
     // Tested by `an_access_token_for_kafka_must_identify_the_same_user`.
     ("common/security/oidc/session.rs", 2),
-    ("common/security/sasl.rs", 5),
+    ("common/security/sasl.rs", 4),
 ];
 
 #[test]

@@ -12,7 +12,9 @@ use crate::security::security_image::{
     ScramRecord, SecurityImage, SecurityRecord, ServerKeyRecord,
 };
 use dohle_base::error::ErrorCode;
+use dohle_security::USER;
 use dohle_security::acl::{Acl, AclFilter};
+use dohle_security::delegation_token::TokenUser;
 use dohle_security::scram::{MAX_ITERATIONS, MIN_ITERATIONS, ScramCredential, ScramMechanism};
 
 /// The encoding rules of `command` apply.
@@ -171,11 +173,40 @@ fn alter_scram(
             *result = checked.map(|record| records.push(SecurityRecord::Scram(record)));
         }
     }
+    let orphaned = tokens_of_deleted_users(image, &records);
+    records.extend(orphaned);
     let results = results.into_iter();
     let results = results
         .map(|(user, result)| (user.to_owned(), result))
         .collect();
     (records, SecurityReply::AlterScram(results))
+}
+
+/// Removes the delegation tokens that a user owns or has requested, along with the user's last credential. A new password leaves them valid,
+/// because it cannot be told from the same password with a new salt.
+fn tokens_of_deleted_users(
+    image: &SecurityImage,
+    changes: &[SecurityRecord],
+) -> Vec<SecurityRecord> {
+    let mut deleted = BTreeSet::new();
+    for change in changes {
+        if let SecurityRecord::Scram(ScramRecord {
+            user,
+            mechanism,
+            credential: None,
+        }) = change
+            && (ScramMechanism::ALL.iter())
+                .all(|other| other == mechanism || image.scram(user, *other).is_none())
+        {
+            deleted.insert(user.as_str());
+        }
+    }
+    let is_deleted = |user: &TokenUser| user.kind == USER && deleted.contains(user.name.as_str());
+    let tokens = image.tokens();
+    tokens
+        .filter(|token| is_deleted(&token.owner) || is_deleted(&token.requester))
+        .map(|token| SecurityRecord::RemoveToken(token.id.clone()))
+        .collect()
 }
 
 fn check_scram(image: &SecurityImage, change: &ScramChange) -> Result<ScramRecord, ApiError> {

@@ -203,7 +203,7 @@ impl BrokerConnection {
         let endpoint = endpoint_for_brokers(broker, config).ok_or_else(no_listener)?;
         let tls = tls_of(endpoint, keys.of(&endpoint.name))?;
         let connection = Self::open_with(endpoint, client_id, max_response_bytes(config), tls);
-        connection.await?.authenticate(caller, broker, image).await
+        connection.await?.authenticate(caller, broker).await
     }
 
     /// Opens an in-process connection to the caller's own broker, and authenticates.
@@ -217,32 +217,19 @@ impl BrokerConnection {
         let own = own.ok_or_else(|| message("this node is not registered as a broker"))?;
         let local = local_broker(caller, image, backlog)?;
         let connection = local.connect(client_id, max_response_bytes(caller.config));
-        Self(connection.await?)
-            .authenticate(caller, own, image)
-            .await
+        Self(connection.await?).authenticate(caller, own).await
     }
 
     async fn authenticate(
         mut self,
         caller: Caller<'_>,
         broker: &BrokerRegistration,
-        image: &MetadataImage,
     ) -> Result<Self, ConnectionError> {
         let mut entry = Entry(&mut self.0);
-        let logged_in = entry.enter(caller.me, caller.keys, broker, image);
+        let logged_in = entry.enter(caller.me, caller.keys, broker);
         let logged_in = tokio::time::timeout(LOG_IN_WITHIN, logged_in).await;
         logged_in.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
         Ok(self)
-    }
-
-    /// Connects to any broker, without authenticating.
-    pub async fn open(
-        endpoint: &BrokerEndpoint,
-        client_id: String,
-        largest_answer: usize,
-    ) -> Result<Self, ConnectionError> {
-        let tls = tls_of(endpoint, None)?;
-        Self::open_with(endpoint, client_id, largest_answer, tls).await
     }
 
     async fn open_with(
@@ -259,11 +246,6 @@ impl BrokerConnection {
         };
         let connection = Connection::open(target, client_id, largest_answer).await?;
         Ok(Self(connection))
-    }
-
-    /// Authenticates with the key that all nodes share, as earlier releases do.
-    pub async fn log_in(&mut self, me: NodeId, key: &[u8]) -> Result<(), ConnectionError> {
-        Entry(&mut self.0).log_in(me, key).await
     }
 
     pub async fn call<R: InterBrokerRequest>(

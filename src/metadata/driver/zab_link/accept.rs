@@ -17,7 +17,10 @@ use super::handshake::{Acceptor, Opening, Refusal, voters_frame, welcome_frame};
 use super::incumbent::Verdict;
 use super::links::Claim;
 use super::owner::Owner;
-use super::{Address, Closed, LinkError, LinkEvent, LinkOptions, Shared, owner, pairs};
+use super::{
+    Address, Closed, LinkError, LinkEvent, LinkOptions, RemotePeers, Shared, encryption, owner,
+    pairs,
+};
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
 use dohle_host::listen::{listen, resolve};
@@ -82,10 +85,10 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
     let mut connections = JoinSet::new();
     let not_accepted = LogLimit::seldom();
     let logged = Arc::new(Mutex::new(LoggedRejections::default()));
-    // The peer's operating system user is checked only on an unsecured loopback listener. An unsecured listener that other machines can reach trusts
-    // every peer, and a warning about that is logged at startup.
+    // An unsecured listener that admits other machines trusts every peer, and a warning about that is logged at startup.
     let is_local = socket.local_addr().is_ok_and(|own| own.ip().is_loopback());
-    let knows_accounts = is_local && !shared.options.is_secured();
+    let is_local_only = !shared.options.is_secured()
+        && (is_local || shared.options.remote_peers == RemotePeers::Rejected);
     loop {
         tokio::select! {
             accepted = socket.accept() => match accepted {
@@ -101,7 +104,7 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
                     };
                     connections.spawn(boxed(async move {
                         let welcomed = tokio::select! {
-                            welcomed = welcome(&shared, tcp, knows_accounts) => welcomed,
+                            welcomed = welcome(&shared, tcp, is_local_only) => welcomed,
                             () = place.evicted() => Err((None, Failure::TooMany(MAX_HANDSHAKES))),
                             () = shared.stopped() => return,
                         };
@@ -157,13 +160,14 @@ type AcceptResult = Result<Option<(Claim, Opening, Stream)>, (Option<NodeId>, Fa
 async fn welcome<E: From<LinkEvent> + Send + 'static>(
     shared: &Shared<E>,
     tcp: TcpStream,
-    knows_accounts: bool,
+    is_local_only: bool,
 ) -> AcceptResult {
     let mut node = None;
     let welcomed = in_time(async {
         connection::configure(&tcp, shared.options.silence)?;
         let ends = (tcp.local_addr()?, tcp.peer_addr()?);
-        let account = match knows_accounts {
+        let account = match is_local_only {
+            true if !ends.0.ip().to_canonical().is_loopback() => Err(Refusal::NoCredential),
             true => owner::check(ends.0, ends.1).await,
             false => Ok(Owner::Trusted),
         };
@@ -245,8 +249,8 @@ async fn handshake<E: From<LinkEvent> + Send + 'static>(
     let peer = Acceptor::peek(&frame, &shared.terms(NodeId::NONE))?;
     let other = peer.hello.node;
     *node = Some(other);
-    if let Some(shown) = shown {
-        shared.check_certificate(&shown, &peer.hello, from).await?;
+    if let Some(shown) = &shown {
+        shared.check_certificate(shown, &peer.hello, from).await?;
     }
     let is_voters_query = peer.to == NodeId::NONE;
     let verdict = match shared.links.verdict(&peer) {
@@ -255,8 +259,15 @@ async fn handshake<E: From<LinkEvent> + Send + 'static>(
         Verdict::Taken if is_shutting_down(&shared.image.load(), other) => Verdict::Contested,
         verdict => verdict,
     };
-    let (acceptor, answer) = Acceptor::with_verdict(&frame, &shared.terms(other), verdict);
+    let mut terms = shared.terms(other);
+    terms.is_plaintext = shown.is_none();
+    let (mut acceptor, answer) = Acceptor::with_verdict(&frame, &terms, verdict);
     write_short(stream, &answer).await?;
+    // A dialer that rejects the ANSWER sends its reason without TLS.
+    if acceptor.awaits_tls() && encryption::is_starting(stream).await? {
+        let binding = encryption::accept(stream).await.map_err(Failure::Tls)?;
+        write_short(stream, &acceptor.bind(&binding)).await?;
+    }
     let link = acceptor.on_proof(&read_short(stream).await?)?;
     if shared.is_stopping() {
         return Err(Failure::Closed(Closed::Stopping));

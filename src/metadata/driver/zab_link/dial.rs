@@ -15,7 +15,7 @@ use super::handshake::{Dialer, LinkId, Opening, Proven, Refusal, Terms, read_wel
 use super::incumbent::Verdict;
 use super::links::Claim;
 use super::outbound::Closed;
-use super::{Address, LinkEvent, LinkOptions, Shared, owner, pairs};
+use super::{Address, LinkEvent, LinkOptions, Shared, encryption, owner, pairs};
 use dohle_base::backoff::Backoff;
 use dohle_base::types::NodeId;
 
@@ -313,7 +313,7 @@ pub(super) async fn connect(address: &Address, silence: Duration) -> Result<TcpS
 /// Runs the handshake until the peer's identity is verified.
 pub(super) async fn introduce(
     options: &LinkOptions,
-    terms: Terms,
+    mut terms: Terms,
     address: &Address,
     tcp: TcpStream,
 ) -> Result<(Opening, Proven, Stream), Failure> {
@@ -329,6 +329,7 @@ pub(super) async fn introduce(
             }
             None => connection::stream(tcp),
         };
+        terms.is_plaintext = tls.is_none();
         let (dialer, opening) = Dialer::new(terms);
         write_short(&mut stream, &opening).await?;
         let answer = read_short(&mut stream).await?;
@@ -336,10 +337,19 @@ pub(super) async fn introduce(
         if knows_accounts && let Err(refusal) = owner::check(ends.0, ends.1).await {
             return Err(refuse(own, refusal, &mut stream).await);
         }
-        match dialer.on_answer(&answer) {
-            Ok(introduced) => Ok((introduced.theirs, introduced.next, stream)),
-            Err(refusal) => Err(refuse(own, refusal, &mut stream).await),
+        let (peer, mut proven) = match dialer.on_answer(&answer) {
+            Ok(introduced) => (introduced.theirs, introduced.next),
+            Err(refusal) => return Err(refuse(own, refusal, &mut stream).await),
+        };
+        if proven.starts_tls {
+            let connected = encryption::connect(&mut stream).await;
+            let binding = connected.map_err(Failure::Tls)?;
+            let frame = read_short(&mut stream).await?;
+            if let Err(refusal) = proven.on_binding(&binding, &frame) {
+                return Err(refuse(own, refusal, &mut stream).await);
+            }
         }
+        Ok((peer, proven, stream))
     })
     .await
 }

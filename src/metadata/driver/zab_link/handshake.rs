@@ -4,6 +4,8 @@
 //! dialer                                  acceptor
 //!   OPENING identity, expected peer    ->
 //!                                      <-  ANSWER identity, proof
+//!                  TLS handshake, if both have offered it
+//!                                      <-  BINDING proof, only after that handshake
 //!   PROOF proof, connection number     ->
 //!                                      <-  WELCOME connection number
 //! ```
@@ -11,6 +13,9 @@
 //! A proof is an HMAC-SHA256, keyed with the ensemble's secret, over the transcript so far and a label for the sending side. Both openings
 //! contain a nonce with at least 24 random bytes, so a proof cannot be replayed. Without a secret, the proofs are empty. Either side may
 //! send REFUSAL with a reason instead of its next frame, and close the connection.
+//!
+//! A node with a secret offers TLS on a plaintext connection (`encryption`), and the session's channel binding then joins the transcript. The
+//! offers are in the transcript too, so nobody can remove them. Release 0.6 ignores the offer, and its connections stay in plaintext.
 //!
 //! Each side proves the one secret that it sends, and verifies the peer's proof against every secret that it accepts (`credentials`). The two
 //! proofs may therefore use different secrets, or only one side may have a proof, and nothing is negotiated.
@@ -42,6 +47,7 @@ const PROOF: u8 = 3;
 const WELCOME: u8 = 4;
 const REFUSAL: u8 = 5;
 const VOTERS: u8 = 6;
+const BINDING: u8 = 7;
 
 /// Flags of the opening frame. Unknown flags are ignored.
 const HAS_SECRET: u8 = 1;
@@ -55,6 +61,7 @@ const HAS_FOUNDING: u8 = 16;
 /// do, because it is not authenticated, and a starting node exits if its id is taken.
 const ID_IS_CONTESTED: u8 = 32;
 const ID_IS_TAKEN: u8 = 64;
+const OFFERS_TLS: u8 = 128;
 /// The position of the flags in an opening frame.
 const FLAGS_AT: usize = 1 + MAGIC.len() + 2 + 4;
 
@@ -91,6 +98,11 @@ pub enum Refusal {
         if *.0 == super::owner::HIDDEN { "not found by lsof".to_owned() } else { format!("uid {}", .0) }
     )]
     OtherAccount(u32),
+    #[error(
+        "clients of this node must log in, so it admits peers and tools without a credential only at a loopback address; set the same \
+         ensemble.secret on every node, or ensemble.plaintext=true on a trusted network"
+    )]
+    NoCredential,
     #[error("{0}")]
     Certificate(String),
     #[error("it is not yet known whether node {0} belongs to the cluster")]
@@ -119,7 +131,7 @@ impl Refusal {
             Refusal::NotAdmitted(admission::Refusal::SameNode(_)) => "own id",
             Refusal::NotAdmitted(admission::Refusal::Copy { .. }) => "directory",
             Refusal::WrongNode { .. } => "wrong node",
-            Refusal::SecretOnOneSide { .. } | Refusal::Secret => "secret",
+            Refusal::SecretOnOneSide { .. } | Refusal::Secret | Refusal::NoCredential => "secret",
             Refusal::OtherAccount(_) => "account",
             Refusal::Certificate(_) => "certificate",
             Refusal::TooSoon(_) => "too soon",
@@ -163,6 +175,7 @@ impl Refusal {
             Refusal::OtherAccount(_) => 8,
             Refusal::Certificate(_) => 9,
             Refusal::TooSoon(_) => 10,
+            Refusal::NoCredential => 11,
             Refusal::ByOther { code, .. } => *code,
         }
     }
@@ -182,6 +195,19 @@ pub struct Terms {
     /// A voter must present the directory id with which it voted before.
     pub voters: Voters,
     pub secret: Option<Secret>,
+    /// The connection has no TLS from node certificates.
+    pub is_plaintext: bool,
+}
+
+impl Terms {
+    fn offers_tls(&self) -> bool {
+        self.is_plaintext && self.secret.is_some()
+    }
+
+    fn starts_tls(&self, peer_opening: &[u8]) -> bool {
+        let flags = peer_opening.get(FLAGS_AT);
+        self.offers_tls() && flags.is_some_and(|flags| flags & OFFERS_TLS != 0)
+    }
 }
 
 /// The dialer's state after sending its opening.
@@ -220,11 +246,13 @@ impl Dialer {
         verify(&secret, "acceptor", &self.transcript, proof)?;
         admit(&peer, &self.terms)?;
         self.transcript.extend_from_slice(proof);
-        let proof = prove(&self.terms.secret, "dialer", &self.transcript);
         Ok(Introduced {
             theirs: peer,
             next: Proven {
-                proof,
+                starts_tls: self.terms.starts_tls(signed_bytes),
+                own: self.terms.secret,
+                secret,
+                transcript: self.transcript,
                 verdict: match signed_bytes.get(FLAGS_AT) {
                     Some(flags) if flags & ID_IS_TAKEN != 0 => Verdict::Taken,
                     Some(flags) if flags & ID_IS_CONTESTED != 0 => Verdict::Contested,
@@ -238,16 +266,28 @@ impl Dialer {
 /// A dialer that has verified the acceptor, but has not sent its own proof yet.
 #[derive(Debug)]
 pub struct Proven {
-    proof: [u8; PROOF_LEN],
+    own: Option<Secret>,
+    /// Verifies the acceptor's proofs, if they are due.
+    secret: Option<Secret>,
+    transcript: Vec<u8>,
+    /// The dialer must start TLS, and call `on_binding` before it sends its proof.
+    pub(super) starts_tls: bool,
     /// Whether the acceptor lets this process have its node id.
     pub(super) verdict: Verdict,
 }
 
 impl Proven {
+    /// Verifies that the acceptor is the other end of the TLS session.
+    pub(super) fn on_binding(&mut self, binding: &[u8], frame: &[u8]) -> Result<(), Refusal> {
+        self.transcript.extend_from_slice(binding);
+        let proof = expect(BINDING, frame)?;
+        verify(&self.secret, "binding", &self.transcript, proof)
+    }
+
     /// `link` is set only if the dialer assigns the connection number.
     pub fn frame(&self, link: LinkId) -> Vec<u8> {
         let mut frame = vec![PROOF];
-        frame.put_slice(&self.proof);
+        frame.put_slice(&prove(&self.own, "dialer", &self.transcript));
         frame.put_u64(link.0);
         frame
     }
@@ -256,6 +296,8 @@ impl Proven {
 /// The acceptor's state after sending its ANSWER.
 #[derive(Debug)]
 pub struct Acceptor {
+    own: Option<Secret>,
+    awaits_tls: bool,
     /// Verifies the dialer's proof, if one is due.
     secret: Option<Secret>,
     transcript: Vec<u8>,
@@ -297,6 +339,8 @@ impl Acceptor {
         answer.extend_from_slice(&proof);
         let peer = read_opening(OPENING, frame, terms).ok();
         let acceptor = Self {
+            own: terms.secret.clone(),
+            awaits_tls: terms.starts_tls(frame),
             secret: verifier(terms, frame),
             transcript,
             refusal: peer.and_then(|(peer, ..)| admit(&peer, terms).err()),
@@ -304,9 +348,28 @@ impl Acceptor {
         (acceptor, answer)
     }
 
+    /// Whether the dialer must start TLS before it sends its proof.
+    pub(super) fn awaits_tls(&self) -> bool {
+        self.awaits_tls
+    }
+
+    /// Takes the channel binding of the new TLS session, and returns the BINDING frame.
+    pub(super) fn bind(&mut self, binding: &[u8]) -> Vec<u8> {
+        self.awaits_tls = false;
+        self.transcript.extend_from_slice(binding);
+        let mut frame = vec![BINDING];
+        frame.put_slice(&prove(&self.own, "binding", &self.transcript));
+        frame
+    }
+
     /// Returns the connection number if the dialer assigned it.
     pub fn on_proof(self, frame: &[u8]) -> Result<Option<LinkId>, Refusal> {
         let mut rest = expect(PROOF, frame)?;
+        if self.awaits_tls {
+            return Err(Refusal::Malformed(
+                "the peer offered TLS, but did not start it",
+            ));
+        }
         let proof = take(&mut rest, PROOF_LEN)?;
         verify(&self.secret, "dialer", &self.transcript, proof)?;
         if let Some(refusal) = self.refusal {
@@ -367,7 +430,8 @@ fn opening_frame(tag: u8, terms: &Terms) -> Vec<u8> {
     frame.put_i32(hello.node.0);
     let founding_flag = hello.founding.map_or(0, |_| HAS_FOUNDING);
     let sends_secret = stage_of(terms.secret.as_ref()).sends();
-    frame.put_u8(flags(hello, sends_secret) | founding_flag);
+    let tls_flag = if terms.offers_tls() { OFFERS_TLS } else { 0 };
+    frame.put_u8(flags(hello, sends_secret) | founding_flag | tls_flag);
     frame.put_i32(to.0);
     frame.put_slice(hello.directory.as_bytes());
     frame.put_slice(hello.incarnation.as_bytes());

@@ -9,6 +9,7 @@ use super::Address;
 use super::credentials::{ALTERNATE, Credentials, Stage};
 use super::gate::Gate;
 use super::outbound::Limits;
+use super::reach::{RemotePeers, bypasses_logins};
 use super::secret::{Secret, stage_of};
 use super::tls::{Tls, TlsError, TlsFiles};
 use dohle_base::config::{BrokerConfig, EnsembleVoter};
@@ -28,6 +29,17 @@ pub enum LinkError {
          join the ensemble. Set one of them, or listen on localhost. On a trusted network, set ensemble.plaintext instead"
     )]
     Open(String),
+    #[error(
+        "ensemble.secret: clients of this node must log in, but its peer connections to other machines need no credential, so anybody could \
+         join the cluster and read all records. Set ensemble.secret or ensemble.tls.* on every node. On a trusted network, or while \
+         ensemble.secret.mode or ensemble.tls.mode is allow or prefer, set ensemble.plaintext=true"
+    )]
+    BypassesLogins,
+    #[error(
+        "ensemble.secret: a new cluster needs a secret of at least {MIN_SECRET_CHARS} characters, because anyone who can reach a peer port \
+         can test guesses offline. Use the output of `openssl rand -hex 32`. To join an existing cluster, start its other voters first"
+    )]
+    ShortSecret,
     #[error("ensemble.secret.file: {}: {why}", path.display())]
     SecretFile { path: PathBuf, why: String },
     #[error("ensemble.secret: cannot be combined with ensemble.secret.file; set only one of them")]
@@ -49,8 +61,7 @@ pub struct LinkOptions {
     pub tls: Option<Tls>,
     /// Decides which certificates are admitted.
     pub gate: Gate,
-    /// Allows connections from other machines without a secret or TLS.
-    pub plaintext: bool,
+    pub remote_peers: RemotePeers,
     pub limits: Limits,
     /// A peer counts as lost if its machine does not respond, or its process reads nothing, for this long.
     pub silence: Duration,
@@ -60,12 +71,15 @@ impl LinkOptions {
     /// Reads the files that the options name.
     pub fn of(config: &BrokerConfig) -> Result<Self, LinkError> {
         check_credentials(config)?;
+        if !Credentials::of(config).is_secured() && bypasses_logins(config, is_loopback) {
+            return Err(LinkError::BypassesLogins);
+        }
         Ok(Self {
             listener: listener(config),
             secret: secret(config)?,
             tls: tls(config)?,
             gate: Gate::of(config)?,
-            plaintext: config.ensemble_plaintext,
+            remote_peers: RemotePeers::of(config, is_loopback),
             limits: Limits {
                 message_bytes: usize::try_from(config.ensemble_max_message_bytes).unwrap_or(0),
                 queue_bytes: usize::try_from(config.ensemble_link_queue_bytes).unwrap_or(0),
@@ -112,7 +126,7 @@ impl LinkOptions {
     /// Whether other machines can reach the port without authentication.
     pub fn lets_anybody_join(&self, addresses: &[SocketAddr]) -> bool {
         let is_local = addresses.iter().all(|address| address.ip().is_loopback());
-        !self.is_secured() && !is_local
+        !self.is_secured() && !is_local && self.remote_peers != RemotePeers::Rejected
     }
 
     /// Until a secret or TLS is required, only nodes on this machine may join, unless `ensemble.plaintext` is set.
@@ -121,7 +135,7 @@ impl LinkOptions {
         listener: &Address,
         addresses: &[SocketAddr],
     ) -> Result<(), LinkError> {
-        if !self.lets_anybody_join(addresses) || self.plaintext {
+        if !self.lets_anybody_join(addresses) || self.remote_peers == RemotePeers::Admitted {
             return Ok(());
         }
         Err(match self.credentials().changes().next() {
@@ -227,6 +241,16 @@ fn read_secret(path: &Path) -> io::Result<String> {
     }
 }
 
+/// Whether a new cluster must reject the secret. The password of a Kafka controller listener is exempt, because Kafka accepts it.
+pub fn is_secret_too_short(config: &BrokerConfig) -> bool {
+    let secret = own_secret(config).ok().flatten();
+    !config.has_derived_secret && secret.as_deref().is_some_and(is_short)
+}
+
+fn is_short(secret: &str) -> bool {
+    secret.chars().count() < MIN_SECRET_CHARS
+}
+
 /// One warning for each secret that is short enough to guess. A node sends its proof before the dialer has proved anything, so anyone who can
 /// reach the port can test guesses offline.
 pub fn short_secret_warnings(config: &BrokerConfig) -> Vec<String> {
@@ -236,8 +260,7 @@ pub fn short_secret_warnings(config: &BrokerConfig) -> Vec<String> {
     ];
     let warnings = secrets.into_iter().filter_map(|(option, secret)| {
         // An unreadable secret is reported as an error.
-        let is_short = secret.ok()??.chars().count() < MIN_SECRET_CHARS;
-        is_short.then(|| {
+        is_short(&secret.ok()??).then(|| {
             format!(
                 "{option}: has fewer than {MIN_SECRET_CHARS} characters, and anyone who can reach a node's peer port can test guesses offline: \
                  change it to a random value, such as the output of `openssl rand -hex 32`"
@@ -405,5 +428,22 @@ mod tests {
         ])
         .unwrap_err();
         assert!(refused.contains("/nowhere/ca"), "{refused}");
+    }
+
+    #[test]
+    fn the_password_of_a_controller_listener_may_be_short() {
+        let is_too_short = |set: &[&str]| {
+            let set = Vec::from_iter(set.iter().map(|option| (*option).to_owned()));
+            is_secret_too_short(&dohle_base::config::load(None, &set).unwrap())
+        };
+        assert!(is_too_short(&["ensemble.secret=0123456789abcde"]));
+        assert!(!is_too_short(&["ensemble.secret=0123456789abcdef"]));
+        assert!(!is_too_short(&[
+            "listeners=PLAINTEXT://:1,C://:2",
+            "controller.listener.names=C",
+            "controller.quorum.voters=1@h:2",
+            "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,C:SASL_PLAINTEXT",
+            "listener.name.c.plain.sasl.jaas.config=x.PlainLoginModule required password=hush;",
+        ]));
     }
 }

@@ -1,5 +1,6 @@
 //! Tests with real loopback sockets. Each step waits for a condition; none sleeps for a fixed time.
 
+mod protection;
 mod rotation;
 
 use std::sync::Arc;
@@ -54,7 +55,7 @@ fn options() -> LinkOptions {
         secret: Some(Secret::new(b"swordfish")),
         tls: None,
         gate: Gate::of(&BrokerConfig::default()).unwrap(),
-        plaintext: false,
+        remote_peers: RemotePeers::Unreachable,
         limits: Limits {
             message_bytes: MESSAGE_BYTES,
             queue_bytes: QUEUE_BYTES,
@@ -524,6 +525,7 @@ async fn by_hand(server: &Server, who: Hello) -> (Stream, LinkId) {
         },
         voters: Voters::default(),
         secret: options().secret,
+        is_plaintext: false,
     };
     let tcp = TcpStream::connect(server.link.address().unwrap())
         .await

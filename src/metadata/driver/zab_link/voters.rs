@@ -40,6 +40,7 @@ pub async fn exchange(
         },
         voters: Voters::default(),
         secret: options.secret.clone(),
+        is_plaintext: true,
     };
     let exchange = async {
         let tcp = connect(address, options.silence).await?;

@@ -7,12 +7,15 @@ use dohle_controller::MetadataImage;
 use dohle_controller::command::ApiError;
 use dohle_controller::records::SecurityProtocol;
 use dohle_data_plane::RequestContext;
-use dohle_security::Operation;
+use dohle_security::acl::{AclFilter, Permission};
+use dohle_security::{Operation, authorizer};
 
 /// The listener name of the controller port. It cannot clash with configured names, which are uppercase.
 pub const NAME: &str = "controller";
 
-const SERVED: [&str; 22] = [
+const ANONYMOUS: &str = "User:ANONYMOUS";
+
+const SERVED: [&str; 23] = [
     "AddRaftVoter",
     "AlterClientQuotas",
     "AlterConfigs",
@@ -28,6 +31,7 @@ const SERVED: [&str; 22] = [
     "DescribeCluster",
     "DescribeConfigs",
     "DescribeQuorum",
+    "DescribeUserScramCredentials",
     "ElectLeaders",
     "IncrementalAlterConfigs",
     "ListPartitionReassignments",
@@ -64,8 +68,8 @@ fn is_blocked_on_port(ctx: &RequestContext) -> bool {
     is_closed(&ctx.node.config(), &ctx.node.metadata())
 }
 
-/// Whether the controller port rejects its clients. They are all anonymous, so the port would bypass the protection of a cluster that relies on
-/// authentication alone.
+/// Whether the controller port rejects its clients. They are all anonymous, so the port would bypass the logins of a cluster, unless
+/// `super.users` or an ACL names the anonymous user. An ACL for `User:*` is meant for users who have logged in.
 fn is_closed(config: &BrokerConfig, image: &MetadataImage) -> bool {
     use SecurityProtocol::Plaintext;
     // A dedicated controller knows only the brokers' registrations, which do not show whether client certificates are required. It therefore assumes
@@ -76,7 +80,18 @@ fn is_closed(config: &BrokerConfig, image: &MetadataImage) -> bool {
         false => config.knows_its_clients(),
     };
     let has_acls = config.authorizer_class_name != AuthorizerClass::None;
-    has_logins && (!has_acls || config.allow_everyone_if_no_acl_found)
+    has_logins
+        && (!has_acls || config.allow_everyone_if_no_acl_found || !names_anonymous(config, image))
+}
+
+fn names_anonymous(config: &BrokerConfig, image: &MetadataImage) -> bool {
+    let allows = AclFilter {
+        principal: Some(ANONYMOUS.to_owned()),
+        permission: Some(Permission::Allow),
+        ..AclFilter::ANY
+    };
+    authorizer::configured(config).is_super_user(ANONYMOUS)
+        || !image.security().acls().matching(&allows).is_empty()
 }
 
 #[cfg(test)]
@@ -96,7 +111,8 @@ mod tests {
             (&[LOGIN, ACLS, LAX][..], true),
             (&[], false),
             (&[LOGIN], true),
-            (&[LOGIN, ACLS], false),
+            (&[LOGIN, ACLS], true),
+            (&[LOGIN, ACLS, ("super.users", ANONYMOUS)], false),
         ] {
             let mut config = BrokerConfig::default();
             for (name, value) in options {

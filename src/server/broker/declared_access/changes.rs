@@ -107,15 +107,6 @@ pub(super) fn retained(
             warnings.push(format!("{option}: the value is empty or unset, so its earlier entries ({count}) remain; to delete them, use the value none"));
         }
     }
-    for user in &managed.kept_passwords {
-        if declared
-            .users
-            .as_ref()
-            .is_some_and(|users| !users.contains_key(user))
-        {
-            warnings.push(format!("{USERS}: user {user} is not deleted, because the declared password was never in effect; to delete the user, run `dohle users delete`"));
-        }
-    }
     warnings
 }
 
@@ -151,15 +142,9 @@ pub fn preview_declared_access(config: &BrokerConfig) -> Vec<String> {
     for option in superseded(config, &declared, &image).unwrap_or_default() {
         warnings.push(format!("{option}: the cluster has a newer list, so this one applies only after a majority of the voters has changed to it"));
     }
-    let (mut changes, mut kept_passwords) = (BTreeSet::new(), managed.kept_passwords.clone());
+    let mut changes = BTreeSet::new();
     for step in plan::steps(&declared, security, &managed, &Pbkdf2(rand::random)) {
         changes.extend(of_step(security, &step));
-        if let Step::Record(after) = step {
-            kept_passwords = after.kept_passwords;
-        }
-    }
-    for user in kept_passwords.iter().filter(|_| declared.users.is_some()) {
-        warnings.push(format!("{USERS}: the existing user {user} keeps another password; declare that password, or delete the user"));
     }
     let mut lines = Vec::from_iter(warnings.iter().map(|warning| format!("warning: {warning}")));
     if image.cluster_id().is_empty() {

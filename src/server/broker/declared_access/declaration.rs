@@ -90,7 +90,7 @@ impl Declaration {
             .flatten()
             .any(|acl| acl.principal.starts_with("Group:"));
         if names_group && !config.listeners.is_empty() && !has_groups_claim(config) {
-            warnings.push(format!("{ACLS}: a Group: principal matches no client, because sasl.oauthbearer.groups.claim.name is not set"));
+            warnings.push(format!("{ACLS}: a Group: principal matches no client, and a deny ACL for one blocks OAuth logins, because sasl.oauthbearer.groups.claim.name is not set"));
         }
         Ok((declaration, warnings))
     }

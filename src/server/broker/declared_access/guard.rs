@@ -156,7 +156,7 @@ fn screen_users(
     let (mut seen, mut conflicting) = (BTreeSet::new(), BTreeSet::new());
     for change in changes
         .iter()
-        .filter(|change| managed.has_password_of(&change.user))
+        .filter(|change| managed.users.contains(&change.user))
     {
         // A request may change a user only once, which also limits the hashing.
         if !seen.insert(change.user.clone()) || keeps_password(change) != Some(true) {

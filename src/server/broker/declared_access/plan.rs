@@ -1,6 +1,6 @@
 //! Computes the steps from a cluster's users, ACLs and quotas to the declared ones. Performs no I/O.
 //!
-//! * Only an entry that was once declared is deleted, and no user whose declared password was never in effect.
+//! * Only an entry that was once declared is deleted.
 //! * An entry is in `Managed` before it is created and until it is deleted, so a plan can be interrupted after any step.
 //! * New deny ACLs precede new allow ACLs, and stale deny ACLs outlast stale allow ACLs.
 
@@ -30,15 +30,9 @@ pub(super) struct Managed {
     pub(super) acls: BTreeSet<Acl>,
     #[n(2)]
     pub(super) quotas: BTreeSet<QuotaId>,
-    /// Users who already had another password when they were first declared. Replacing it would lock out their clients.
+    /// Users whose declared password release 0.6 has not applied. They are not deleted when the list omits them. No user is added here.
     #[n(3)]
     pub(super) kept_passwords: BTreeSet<String>,
-}
-
-impl Managed {
-    pub(super) fn has_password_of(&self, user: &str) -> bool {
-        self.users.contains(user) && !self.kept_passwords.contains(user)
-    }
 }
 
 impl ServiceRecord for Managed {
@@ -95,20 +89,11 @@ pub(super) fn steps(
                     .scram(user, mechanism)
                     .is_some_and(|stored| hasher.verify(mechanism, password, stored))
             });
-            let may_replace = before.has_password_of(user);
-            if may_replace
-                || stale
-                    .iter()
-                    .all(|&mechanism| image.scram(user, mechanism).is_none())
-            {
-                passwords.extend(stale.into_iter().map(|mechanism| ScramChange {
-                    user: user.clone(),
-                    mechanism: mechanism.code(),
-                    credential: Some(hasher.hash(mechanism, password)),
-                }));
-            } else {
-                after.kept_passwords.insert(user.clone());
-            }
+            passwords.extend(stale.into_iter().map(|mechanism| ScramChange {
+                user: user.clone(),
+                mechanism: mechanism.code(),
+                credential: Some(hasher.hash(mechanism, password)),
+            }));
         }
     }
     if let Some(acls) = &declared.acls {
@@ -130,7 +115,6 @@ pub(super) fn steps(
         users: &before.users | &after.users,
         acls: &before.acls | &after.acls,
         quotas: &before.quotas | &after.quotas,
-        // A user leaves this set before the plan sets a password, which would otherwise be kept after an interruption.
         kept_passwords: &(&before.kept_passwords - &after.users) | &after.kept_passwords,
     };
     let last = (after != during).then_some(Step::Record(after));

@@ -99,24 +99,19 @@ fn an_interrupted_plan_leaves_no_entry_behind() {
 }
 
 #[test]
-fn an_existing_password_is_kept_until_it_has_been_declared() {
-    let cluster = Cluster::with_unmanaged(&["users=bob=rotated"]).apply(&["users=bob=initial"]);
-    assert!(cluster.accepts("bob", "rotated"));
-    assert!(cluster.apply(&NOTHING) == Cluster::with_unmanaged(&["users=bob=rotated"]));
-    let cluster = cluster
-        .apply(&["users=bob=rotated"])
-        .apply(&["users=bob=new=="]);
+fn a_declared_password_replaces_that_of_an_existing_user() {
+    let cluster = Cluster::with_unmanaged(&["users=bob=old"]).apply(&["users=bob=new=="]);
     assert!(cluster.accepts("bob", "new=="));
+    assert!(cluster.apply(&NOTHING) == Cluster::default());
 }
 
 #[test]
-fn a_password_from_an_interrupted_plan_is_not_kept() {
-    let managed = Cluster::with_unmanaged(&["users=bob=old"])
-        .apply(&["users=bob=a"])
-        .1;
-    let deleted = Cluster(SecurityImage::default(), managed);
-    let interrupted = &deleted.states(&["users=bob=a"])[1];
-    assert!(interrupted.apply(&["users=bob=b"]).accepts("bob", "b"));
+fn a_password_that_release_0_6_kept_is_replaced_but_not_deleted() {
+    let mut cluster = Cluster::with_unmanaged(&["users=bob=old"]);
+    cluster.1.users.insert("bob".to_owned());
+    cluster.1.kept_passwords.insert("bob".to_owned());
+    assert!(cluster.apply(&NOTHING).accepts("bob", "old"));
+    assert!(cluster.apply(&["users=bob=new"]).accepts("bob", "new"));
 }
 
 #[test]

@@ -61,6 +61,10 @@ pub trait Users: Send + Sync {
     fn has_allow_acl(&self, _principal: &str) -> bool {
         false
     }
+    /// See `Authorizer::needs_groups`.
+    fn needs_groups(&self, _: &Principal) -> bool {
+        false
+    }
     /// Whether a listener of this node authenticates its clients.
     fn are_asked_here(&self) -> bool {
         true
@@ -179,6 +183,11 @@ impl Users for NodeUsers {
         self.authorizer.is_on()
             && principal != "User:*"
             && acls.any(|acl| acl.permission == Permission::Allow && acl.principal == principal)
+    }
+
+    fn needs_groups(&self, user: &Principal) -> bool {
+        let image = self.metadata.image();
+        self.authorizer.needs_groups(image.security().acls(), user)
     }
 
     fn options(&self) -> Option<Arc<BrokerConfig>> {

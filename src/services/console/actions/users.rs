@@ -25,7 +25,7 @@ fn command(user: &str, mechanism: ScramMechanism, credential: Option<ScramCreden
 
 pub(super) fn set_page(form: Form<'_>) -> Markup {
     form.post_form(html! {
-        p.whole.quiet { "Sets the password for SCRAM-SHA-256 and SCRAM-SHA-512. If the user exists, the old password stops working for new connections." }
+        p.whole.quiet { "Sets the password for SCRAM-SHA-256 and SCRAM-SHA-512. If the user exists, the old password stops working, and its connections are closed." }
         div.whole { (form.input("name", "User name", "")) }
         label { "Password" input type="password" name="password" required autocomplete="new-password"; }
         label { "Repeat the password" input type="password" name="repeated" required autocomplete="new-password"; }
@@ -100,7 +100,7 @@ pub(super) fn delete_page(form: Form<'_>) -> Result<Markup, PageError> {
         .is_some_and(|user| user.name() == form.name());
     let content = html! {
         p { "The " (names.join(" and ")) " credentials of " strong { (form.name()) } " are deleted. The user's ACLs and quotas remain." }
-        (warning("Clients can no longer log in with this password. Open connections continue until they have to authenticate again."))
+        (warning("Clients can no longer log in with this password. Its connections are closed, and the user's delegation tokens are deleted."))
         @if is_own { (warning("You are logged in as this user.")) }
     };
     Ok(form.confirmation(&[(VERSION, version.as_str())], content))

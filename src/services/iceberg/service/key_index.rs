@@ -217,7 +217,7 @@ impl Run {
         let file = match &mut self.file {
             Some(file) => file,
             missing => {
-                std::fs::create_dir_all(&directory.path)?;
+                dohle_base::disk::private::create_data_dir_all(&directory.path)?;
                 missing.insert(tempfile::tempfile_in(&directory.path)?)
             }
         };

@@ -1,11 +1,12 @@
 //! `dohle users`: manages SCRAM credentials. SASL/PLAIN users are defined in each broker's configuration instead.
 
 use clap::{Args, Subcommand, ValueEnum};
+use dohle_client::{Client, ClientError};
 use dohle_command::admin::text;
 use dohle_command::admin::users::{alter, credential, credentials};
 use dohle_command::connect::Cluster;
 use dohle_command::terminal::output::{OutputArgs, Rows};
-use dohle_command::terminal::{password, print_warning, println_line};
+use dohle_command::terminal::{password, println_line};
 use dohle_protocol::messages::AlterUserScramCredentialsRequest;
 use dohle_protocol::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
 use dohle_security::scram::{MAX_ITERATIONS, MIN_ITERATIONS, ScramMechanism};
@@ -45,9 +46,9 @@ enum Action {
     Set {
         /// The user name
         user: String,
-        /// The SCRAM mechanism
-        #[arg(long, value_enum, default_value = "SCRAM-SHA-256")]
-        mechanism: Mechanism,
+        /// Set only the password for this mechanism [default: every mechanism of an existing user, SCRAM-SHA-256 for a new one]
+        #[arg(long, value_enum)]
+        mechanism: Option<Mechanism>,
         /// The SCRAM iteration count. Higher values make password guessing slower
         #[arg(long, default_value_t = MIN_ITERATIONS, value_parser = clap::value_parser!(i32).range(i64::from(MIN_ITERATIONS)..=i64::from(MAX_ITERATIONS)))]
         iterations: i32,
@@ -60,6 +61,14 @@ enum Action {
         #[arg(long, value_enum)]
         mechanism: Option<Mechanism>,
     },
+}
+
+/// The mechanisms of a user. The client's own is last, because its change may end the client's login, and a request can change only one.
+async fn mechanisms(client: &Client, user: &str) -> Result<Vec<ScramMechanism>, ClientError> {
+    let known = credentials(client, Some(user)).await?.into_iter();
+    let mut mechanisms = Vec::from_iter(known.map(|(_, mechanism, _)| mechanism));
+    mechanisms.sort_by_key(|mechanism| Some(*mechanism) == client.scram_mechanism());
+    Ok(mechanisms)
 }
 
 pub fn run(users: Users, cluster: &Cluster) -> Result<(), String> {
@@ -85,31 +94,28 @@ pub fn run(users: Users, cluster: &Cluster) -> Result<(), String> {
             if password.is_empty() {
                 return Err("the password is empty".to_owned());
             }
-            let credential = credential(&user, mechanism.into(), iterations, &password);
-            let request =
-                AlterUserScramCredentialsRequest::default().with_upsertions(vec![credential]);
             cluster.run(async |client| {
-                // After the change, this client's own password may be invalid. The list is only for a warning, so errors are ignored.
-                let known = credentials(client, Some(&user)).await.unwrap_or_default();
-                alter(client, &request).await?;
-                let mechanism = ScramMechanism::from(mechanism).name();
-                println_line(&format!("set the {mechanism} credential of user {user}"));
-                let known = known.iter().map(|(_, known, _)| known.name());
-                for other in known.filter(|known| *known != mechanism) {
-                    print_warning(&format!(
-                        "the {other} password of user {user} is unchanged; to change it, repeat the command with --mechanism {other}"
-                    ));
+                let mut changed = match mechanism {
+                    Some(mechanism) => vec![ScramMechanism::from(mechanism)],
+                    None => mechanisms(client, &user).await?,
+                };
+                if changed.is_empty() {
+                    changed.push(ScramMechanism::Sha256);
+                }
+                for mechanism in changed {
+                    let credential = credential(&user, mechanism, iterations, &password);
+                    let request = AlterUserScramCredentialsRequest::default();
+                    alter(client, &request.with_upsertions(vec![credential])).await?;
+                    let mechanism = mechanism.name();
+                    println_line(&format!("set the {mechanism} credential of user {user}"));
                 }
                 Ok(())
             })
         }
         Action::Delete { user, mechanism } => cluster.run(async |client| {
-            let known = credentials(client, Some(&user)).await?.into_iter();
             let requested = mechanism.map(ScramMechanism::from);
-            let deletions = known.map(|(_, mechanism, _)| mechanism);
-            let deletions =
-                deletions.filter(|known| requested.is_none_or(|requested| requested == *known));
-            let deletions: Vec<_> = deletions.collect();
+            let mut deletions = mechanisms(client, &user).await?;
+            deletions.retain(|known| requested.is_none_or(|requested| requested == *known));
             if deletions.is_empty() {
                 let mechanism = requested.map_or("SCRAM", |requested| requested.name());
                 return Err(format!(

@@ -467,9 +467,10 @@ fn ensemble(
         .iter()
         .filter_map(|name| plan.variables.get(*name))
         .any(|mode| matches!(mode.trim(), "allow" | "prefer"));
-    if !is_secured || is_optional {
+    let is_explicit = plan.variables.contains_key("KAFKA_ENSEMBLE_PLAINTEXT");
+    if !is_explicit && (!is_secured || is_optional) {
         // Redpanda's own port for its peers is as open.
-        plan.set(&bound.input, "ensemble.plaintext", "true");
+        plan.set(&bound.input, "ensemble.plaintext", "auto");
     }
     Ok(())
 }

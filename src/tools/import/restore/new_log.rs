@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use dohle_base::disk::private::create_data_dir;
 use dohle_base::disk::storage::{RealStorage, write_atomically};
 use dohle_base::types::{LeaderEpoch, Offset, TopicId, TopicPartition};
 use dohle_log::{LogConfig, OpenLog, PartitionLog};
@@ -75,7 +76,7 @@ impl NewLog {
         if dir.exists() {
             fs::remove_dir_all(dir).map_err(at(dir))?;
         }
-        fs::create_dir(dir).map_err(at(dir))?;
+        create_data_dir(dir).map_err(at(dir))?;
         let metadata = format!("version: 0\ntopic_id: {}", self.options.topic_id);
         fs::write(dir.join("partition.metadata"), metadata).map_err(at(dir))?;
         fs::write(dir.join(format!("{:020}.log", base.0)), b"").map_err(at(dir))?;

@@ -70,10 +70,10 @@ fn three_servers_on_machines_of_their_own() {
         controller.quorum.voters=1@kafka-1:9093,2@kafka-2:9093,3@kafka-3:9093 \
         listeners=PLAINTEXT://:19092,CONTROLLER://:9093,PLAINTEXT_HOST://:9092";
     let expected = "listeners=PLAINTEXT://:19092,PLAINTEXT_HOST://:9092 ensemble.listener=:9093 \
-        ensemble.voters=1@kafka-1:9093,2@kafka-2:9093,3@kafka-3:9093 ensemble.plaintext=true";
+        ensemble.voters=1@kafka-1:9093,2@kafka-2:9093,3@kafka-3:9093 ensemble.plaintext=auto";
     assert_translation(node, expected);
     assert_translation(&format!("{node} ensemble.secret=s"), "ensemble.plaintext=-");
-    for (mode, plaintext) in [("allow", "true"), ("prefer", "true"), ("require", "-")] {
+    for (mode, plaintext) in [("allow", "auto"), ("prefer", "auto"), ("require", "-")] {
         assert_translation(
             &format!("{node} ensemble.secret=s ensemble.secret.mode={mode}"),
             &format!("ensemble.plaintext={plaintext}"),
@@ -159,7 +159,7 @@ fn what_a_controllers_listener_speaks_is_kept_or_refused() {
             "controller.listener.names=C listeners=A://:1,C://:2 controller.quorum.voters=1@h:2 {more}"
         )
     };
-    assert_translation(&speaks(""), "ensemble.plaintext=true ensemble.listener=:2");
+    assert_translation(&speaks(""), "ensemble.plaintext=auto ensemble.listener=:2");
     let tls = speaks("listener.security.protocol.map=A:PLAINTEXT,C:SSL");
     refuses(&tls, "C uses SSL");
     refuses(

@@ -1,12 +1,11 @@
 //! Inter-broker authentication, independent of what the listener requires from clients: TLS if the listener uses it, followed by the proof
-//! from `common/security/peer_login.rs`. The proof uses per-process keys if both nodes have registered one.
+//! from `common/security/peer_login.rs`.
 //!
 //! The remote broker is not identified by its certificate. Both proofs are bound to the TLS session, so a man in the middle cannot reuse
 //! them.
 
 use std::fmt;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
@@ -21,10 +20,10 @@ use dohle_base::backoff::Backoff;
 use dohle_base::cold::ColdSort;
 use dohle_base::types::NodeId;
 use dohle_client::connection::Connection;
-use dohle_controller::image::{BrokerRegistration, MetadataImage};
+use dohle_controller::image::BrokerRegistration;
 use dohle_protocol::messages::StrBytes;
 use dohle_security::certificate;
-use dohle_security::peer_login::{self, End, KnownKeys, NONCE_BYTES, Nonce, ProcessKey};
+use dohle_security::peer_login::{self, End, NONCE_BYTES, Nonce, ProcessKey};
 
 /// The backoff for retrying at a node that does not know this process yet.
 const BACKOFF: Backoff = Backoff::new(5, 640);
@@ -115,7 +114,6 @@ pub struct OwnKeys {
     of_listener: Arc<KeyOf>,
     process: Option<Arc<ProcessKey>>,
     ensemble_subject: Option<Arc<str>>,
-    unknown_key_count: Arc<AtomicU64>,
 }
 
 type KeyOf = dyn Fn(&str) -> Option<Arc<SingleCertAndKey>> + Send + Sync;
@@ -131,7 +129,6 @@ impl OwnKeys {
             of_listener: Arc::new(key_of),
             process: filled.and_then(|()| ProcessKey::new(&seed)).map(Arc::new),
             ensemble_subject: None,
-            unknown_key_count: Arc::default(),
         }
     }
 
@@ -160,16 +157,6 @@ impl OwnKeys {
     pub fn registered(&self) -> Option<ByteVec> {
         self.process().map(|key| key.public().to_vec().into())
     }
-
-    /// Records that another node does not know this process's key, so the key needs to be registered again.
-    pub fn note_unheard(&self) {
-        self.unknown_key_count.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// How many times `note_unheard` was called.
-    pub fn times_unheard(&self) -> u64 {
-        self.unknown_key_count.load(Ordering::Relaxed)
-    }
 }
 
 impl Default for OwnKeys {
@@ -196,45 +183,18 @@ fn nonce() -> Result<Nonce, ConnectionError> {
 pub(super) struct Entry<'a>(pub(super) &'a mut Connection);
 
 impl Entry<'_> {
-    /// Authenticates to `other` as a node of the cluster in `image`.
+    /// Authenticates to `other` as a node of its cluster. After a restart, `other` may need a moment to learn this process's key.
     pub(super) async fn enter(
         &mut self,
         me: NodeId,
         keys: &OwnKeys,
         other: &BrokerRegistration,
-        image: &MetadataImage,
     ) -> Result<(), ConnectionError> {
-        // Treat a missing registration as having a key. This process is about to register its key, which also replaces that of a previous process.
-        let is_registered = image.broker(me).is_none_or(|own| own.process_key.is_some());
-        let known = KnownKeys {
-            own: is_registered,
-            others: other.process_key.is_some(),
-        };
-        let own = keys.process().filter(|_| known.are_used());
-        match (own, &other.process_key, image.security().server_key()) {
-            (Some(own), Some(theirs), _) => {
-                let heard = self.log_in_by(own, me, theirs).await?;
-                if !heard {
-                    keys.note_unheard();
-                    return Err(message(
-                        "the remote broker has not seen this node's registration yet",
-                    ));
-                }
-                Ok(())
-            }
-            (_, _, Some(key)) => self.log_in(me, key).await,
-            (_, _, None) => Ok(()),
-        }
-    }
-
-    /// Returns whether the peer knows this process's key, which it may learn only shortly after a restart. `theirs` is the peer's registered
-    /// process key.
-    async fn log_in_by(
-        &mut self,
-        own: &ProcessKey,
-        me: NodeId,
-        theirs: &[u8],
-    ) -> Result<bool, ConnectionError> {
+        let own = keys.process();
+        let own = own.ok_or_else(|| message("the system's random number generator failed"))?;
+        let theirs = other.process_key.as_ref();
+        let theirs =
+            theirs.ok_or_else(|| message("the remote broker has not registered its key yet"))?;
         let binding = self.binding()?;
         let binding = binding.as_slice();
         let end = End { own, binding };
@@ -247,7 +207,9 @@ impl Entry<'_> {
                 break answer;
             }
             if retries == MAX_RETRIES {
-                return Ok(false);
+                return Err(message(
+                    "the remote broker has not seen this node's registration yet",
+                ));
             }
             tokio::time::sleep(BACKOFF.delay(retries)).await;
             retries += 1;
@@ -257,7 +219,7 @@ impl Entry<'_> {
             message("the remote broker's process key differs from its registered key, which is normal just after it restarts; if this persists, check its advertised.listeners")
         })?;
         self.token(proof).await?;
-        Ok(true)
+        Ok(())
     }
 
     async fn call<R: InterBrokerRequest>(
@@ -287,20 +249,6 @@ impl Entry<'_> {
                 "the remote broker does not support inter-broker authentication",
             )),
         }
-    }
-
-    /// Mutually authenticates both nodes with the cluster's shared key.
-    pub(super) async fn log_in(&mut self, me: NodeId, key: &[u8]) -> Result<(), ConnectionError> {
-        let key = peer_login::channel_key(key, &self.binding()?);
-        self.choose(peer_login::MECHANISM).await?;
-        let nonce = nonce()?;
-        let answer = self.token(peer_login::hello(me, &nonce)).await?;
-        let proof = peer_login::prove(&key, me, &nonce, &answer);
-        let proof = proof.ok_or_else(|| {
-            message("the remote broker failed to prove that it belongs to this cluster")
-        })?;
-        self.token(proof).await?;
-        Ok(())
     }
 
     async fn token(&mut self, token: Vec<u8>) -> Result<Vec<u8>, ConnectionError> {

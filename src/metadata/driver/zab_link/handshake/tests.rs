@@ -20,6 +20,7 @@ fn terms(node: i32, to: i32) -> Terms {
         },
         voters: Voters::of([1, 2].map(NodeId)),
         secret: Some(Secret::new(b"swordfish")),
+        is_plaintext: false,
     }
 }
 
@@ -293,4 +294,51 @@ proptest::proptest! {
 fn a_kafka_client_recognizes_a_refusal() {
     let frame = Refusal::OtherAccount(7).frame(NodeId(1));
     assert!(dohle_client::is_ensemble_rejection(&frame));
+}
+
+fn offering_tls(node: i32, to: i32) -> Terms {
+    Terms {
+        is_plaintext: true,
+        ..terms(node, to)
+    }
+}
+
+#[test]
+fn the_proofs_hold_only_within_one_tls_session() {
+    for (binding, expected) in [(b"same", Ok(())), (b"else", Err(Refusal::Secret))] {
+        let (dialer, opening) = Dialer::new(offering_tls(1, 2));
+        let (mut acceptor, answer) = Acceptor::new(&opening, &offering_tls(2, 1));
+        let mut proven = dialer.on_answer(&answer).unwrap().next;
+        assert!(proven.starts_tls && acceptor.awaits_tls());
+        let frame = acceptor.bind(b"same");
+        assert_eq!(proven.on_binding(binding, &frame), expected);
+        let proof = proven.frame(LinkId(1));
+        assert_eq!(acceptor.on_proof(&proof).map(drop), expected);
+    }
+}
+
+#[test]
+fn nodes_that_offer_tls_never_continue_in_plaintext() {
+    let (one, two) = (offering_tls(1, 2), offering_tls(2, 1));
+    let skipped = shake(&one, &two, |_| {});
+    assert!(matches!(skipped, Outcome::ProofRefused(_)), "{skipped:?}");
+    for tags in [&[OPENING][..], &[ANSWER], &[OPENING, ANSWER]] {
+        let outcome = shake(&one, &two, |frame| {
+            if tags.contains(&frame[0]) {
+                frame[FLAGS_AT] &= !OFFERS_TLS;
+            }
+        });
+        assert_eq!(outcome, Outcome::DialerRefuses(Refusal::Secret));
+    }
+}
+
+#[test]
+fn a_peer_that_does_not_offer_tls_connects_in_plaintext() {
+    for (dialer, acceptor) in [
+        (offering_tls(1, 2), terms(2, 1)),
+        (terms(1, 2), offering_tls(2, 1)),
+    ] {
+        let outcome = shake(&dialer, &acceptor, |_| {});
+        assert!(matches!(outcome, Outcome::Link(..)), "{outcome:?}");
+    }
 }

@@ -69,13 +69,6 @@ impl Entry {
         all
     }
 
-    fn user(&self) -> Option<&'static str> {
-        match self {
-            Self::Password(user, _) => Some(*user),
-            _ => None,
-        }
-    }
-
     fn stored(&self, image: &SecurityImage) -> Option<u8> {
         match self {
             Self::Password(user, mechanism) => Some(image.scram(user, *mechanism)?.salt[0]),
@@ -149,8 +142,6 @@ struct History {
     /// A plan has declared the entry, and no complete plan has omitted it since.
     was_declared: bool,
     is_set_by_plan: bool,
-    /// A client set this password before its user was declared.
-    is_kept_password: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -242,7 +233,6 @@ impl World<'_> {
         let (entry, history) = (&self.entries[index], &mut self.histories[index]);
         history.value = entry.stored(&self.image);
         history.is_set_by_plan = false;
-        history.is_kept_password = creates && entry.user().is_some() && !history.was_declared;
     }
 
     fn start_plan(&mut self) -> Verdict {
@@ -291,11 +281,8 @@ impl World<'_> {
             ensure(history.was_declared, CHANGED_MANUAL_ENTRY)?;
             let declared = entry.declared(&self.voters[self.active]);
             ensure(declared == Some(value), "a change was not declared")?;
-            let locks_out = history.is_kept_password;
-            ensure(!locks_out, "a plan changed an existing user's password")?;
             history.value = value;
             history.is_set_by_plan = value.is_some();
-            history.is_kept_password = false;
         }
         Ok(())
     }
@@ -321,16 +308,9 @@ impl World<'_> {
         }
         self.start_plan()?;
         ensure(self.steps.is_empty(), "a second plan has steps")?;
-        let all = || self.entries.iter().zip(&self.histories);
-        let manual = all().filter(|(_, history)| history.value == Some(MANUAL));
-        let manual_users = Vec::from_iter(manual.filter_map(|(entry, _)| entry.user()));
-        for (entry, history) in all() {
+        for (entry, history) in self.entries.iter().zip(&self.histories) {
             let declared = entry.declared(&self.voters[self.active]).flatten();
-            let is_kept = !history.is_set_by_plan
-                && entry
-                    .user()
-                    .is_some_and(|user| manual_users.contains(&user));
-            let is_settled = declared.is_none() || declared == history.value || is_kept;
+            let is_settled = declared.is_none() || declared == history.value;
             ensure(is_settled, "an entry differs from its declaration")?;
         }
         Ok(())

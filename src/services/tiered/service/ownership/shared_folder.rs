@@ -55,7 +55,7 @@ pub(super) async fn check(node: &Node, store: &Store) -> Result<(), String> {
     let request = FindProbe(rand::random());
     let (file, parent) = (folder.join(request.file_name()), folder.clone());
     let written = spawn_blocking(move || {
-        std::fs::create_dir_all(parent)?;
+        dohle_base::disk::private::create_data_dir_all(&parent)?;
         std::fs::write(&file, "").map(|()| file)
     });
     let Ok(Ok(file)) = written.await else {
