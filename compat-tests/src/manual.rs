@@ -164,6 +164,8 @@ fn type_all(
 ) -> Result<Option<Typed>> {
     // If the page shows an error, the last command must fail.
     let fails = shown.is_some_and(|shown| shown.lines().any(|line| line.starts_with("dohle: ")));
+    // `dohle explain` has its own exit status for a problem.
+    let has_problem = shown.is_some_and(|shown| shown.contains("  next: "));
     let commands = commands(block)?;
     let mut last = None;
     for (at, command) in commands.iter().enumerate() {
@@ -174,7 +176,11 @@ fn type_all(
         }
         let has_to_fail = fails && at + 1 == commands.len();
         for (machine, status) in on.iter().zip(machines.enter(on, command)?) {
-            if status.is_some_and(|status| (status != 0) != has_to_fail) {
+            let is_expected = |status| match has_problem && command.starts_with("dohle explain") {
+                true => status == 3,
+                false => (status != 0) == has_to_fail,
+            };
+            if status.is_some_and(|status| !is_expected(status)) {
                 let (text, _) = machines.last_words(*machine, "")?;
                 bail!("{command}\nends with {status:?}:\n{text}");
             }

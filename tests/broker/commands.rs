@@ -2,6 +2,7 @@
 
 mod controller_stores;
 mod declared_access;
+mod mistakes;
 mod node_config;
 mod records;
 mod refusals;
@@ -60,7 +61,9 @@ impl User {
 
     fn stdout(&self, line: &str, input: &[u8]) -> Vec<u8> {
         let output = self.run(line, input);
-        assert!(output.status.success(), "{line}: {output:?}");
+        let has_completed =
+            dohle_testkit::process::has_completed(&self.command(line), output.status);
+        assert!(has_completed, "{line}: {output:?}");
         output.stdout
     }
 }
@@ -73,6 +76,13 @@ impl User {
         let output = command.arg0(name).output().unwrap();
         assert!(output.status.success(), "{name} {line}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// All output of a command that must fail.
+    fn error(&self, line: &str, input: &[u8]) -> String {
+        let output = self.run(line, input);
+        assert_eq!(output.status.code(), Some(1), "{line}: {output:?}");
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     }
 
     fn text(&self, line: &str) -> String {

@@ -166,7 +166,7 @@ async fn a_tombstone_does_not_silently_miss_its_key() {
         &broker,
         json,
         r#"{"key":"7","value":null}"#,
-        (200, "partitioned by crc32"),
+        (409, "partitioned by crc32"),
     )
     .await;
     let client = broker.node.client().unwrap();
@@ -379,6 +379,35 @@ async fn keys_are_checked_in_a_sparse_topic_and_in_a_copy() {
     ] {
         expect(&broker, line, body, (200, expected)).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_forms_reject_the_mistakes_that_the_commands_reject() {
+    let broker = start_node(&[]);
+    create(&broker, &["t"]).await;
+    let (json, options) = (
+        "POST /topics/t/messages",
+        "GET /console/actions/configure-topic?name=t&preview=true",
+    );
+    let aborted = r#"{"value":"v","transaction":"aborted"}"#;
+    expect(&broker, json, aborted, (400, "--committed")).await;
+    let in_seconds = r#"{"value":"v","timestamp":1790000000}"#;
+    expect(&broker, json, in_seconds, (409, "in seconds")).await;
+    expect(&broker, json, r#"{"value":"v"}"#, (200, r#""offset":0"#)).await;
+    for (retention, expected) in [("30", "needs a unit"), ("0", "all 1 records")] {
+        tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+        let line = format!("{options}&option.retention.ms={retention}");
+        expect(&broker, &line, "", (200, expected)).await;
+    }
+    let acl = "name=User:a*&permission=2&operation=READ&type=TOPIC&resource=t&host=*";
+    let broker = start_node(&[
+        AUTHORIZER.split_once('=').unwrap(),
+        ("super.users", "User:ANONYMOUS"),
+        ("http.token", "hush"),
+    ]);
+    let token = "Authorization: Bearer hush\r\n";
+    let (_, page) = request(&broker, "POST /console/actions/add-acl", token, acl).await;
+    assert!(page.contains("literal name"), "{page}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -125,7 +125,7 @@ fn a_broker_without_the_others_retention_keeps_their_records() {
     let first = BrokerProcess::start(&format!("{common} log.retention.ms=-1"));
     first.run("topics create orders --partitions 2", "created");
     first.run("produce orders old --partition 0", "");
-    let second = BrokerProcess::start(&format!("{common} node.id=2 log.retention.ms=1"));
+    let second = BrokerProcess::start(&format!("{common} node.id=2 log.retention.ms=1ms"));
     first.run("explain", "broker 2 has options that would delete data");
     first.wait_for(
         "/metrics",
@@ -139,14 +139,17 @@ fn a_broker_without_the_others_retention_keeps_their_records() {
 
     first.run("reassign move orders --to 2", "");
     await_output(&first, "topics describe orders --json", r#""leader":2"#);
-    second.run("topics create expiring --config retention.ms=1", "created");
+    second.run(
+        "topics create expiring --config retention.ms=1ms",
+        "created",
+    );
     second.run("reassign move expiring --to 2", "");
     await_output(&second, "topics describe expiring --json", r#""leader":2"#);
     second.run("produce expiring gone", "");
     await_output(&second, "topics describe expiring --json", r#""start":1"#);
     second.run("consume orders --raw", "old\n");
 
-    first.run("configs set broker/2 log.retention.ms=1", "");
+    first.run("configs set broker/2 log.retention.ms=1ms --yes", "");
     await_log(&second, "broker is no longer suspect");
     await_output(&second, "topics describe orders --json", r#""start":1"#);
 }

@@ -188,9 +188,9 @@ fn records(admin: &Person) -> Result<()> {
         "a full disk is no success: {full:?}"
     );
 
-    admin.gets("configs set topic/orders retention.ms=60s", "")?;
+    admin.gets("configs set topic/orders retention.ms=60s --yes", "")?;
     admin.hears(
-        "topics alter orders --partitions 1 --config retention.ms=1",
+        "topics alter orders --partitions 1 --config retention.ms=1ms",
         "INVALID_PARTITIONS",
     )?;
     let described = admin.gets("topics describe orders", "")?;

@@ -406,7 +406,7 @@ fn skip() -> Result<()> {
         "in sync despite a pending repair"
     );
     let shrink = format!(
-        "reassign move t --to 1 --bootstrap-server {}",
+        "reassign move t --to 1 --replicas 1 --bootstrap-server {}",
         cluster.address(2)
     );
     expect(
@@ -426,7 +426,7 @@ fn skip() -> Result<()> {
         )?;
         expect(
             explained,
-            true,
+            false,
             &["t-0 on broker 1 is damaged", "25-25", "dohle log skip"],
         )?;
     }

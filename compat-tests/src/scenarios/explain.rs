@@ -63,7 +63,10 @@ impl Asker {
         let ended = output_with_input(&mut command, input.as_bytes())?;
         let out = String::from_utf8(ended.stdout)?;
         let error = String::from_utf8_lossy(&ended.stderr);
-        ensure!(ended.status.success(), "{words}: {out}{error}");
+        ensure!(
+            dohle_testkit::process::has_completed(&command, ended.status),
+            "{words}: {out}{error}"
+        );
         Ok(out)
     }
 

@@ -73,7 +73,7 @@ fn inherited(_shared: &str) -> Result<()> {
     wait_for_backup(&lost)?;
     lost.end_anyhow(Signal::KILL)?;
 
-    let mut restored = node(&store, "log.retention.ms=1")?;
+    let mut restored = node(&store, "log.retention.ms=1ms")?;
     let report = restored.command(&["restore"])?;
     ensure!(report.contains("dohle retention resume"), "{report}");
     restored.launch()?;
@@ -91,7 +91,7 @@ fn inherited(_shared: &str) -> Result<()> {
 fn held(_shared: &str) -> Result<()> {
     const TOPICS: [&str; 4] = ["local", "sized", "table", "tiered"];
     let store = Store::folder()?;
-    let mut broker = node(&store, "log.retention.ms=1")?;
+    let mut broker = node(&store, "log.retention.ms=1ms")?;
     broker.launch()?;
     broker.end(Signal::TERM)?;
     // Take over the bucket, because a cluster with read-only access to its bucket keeps its local segments.

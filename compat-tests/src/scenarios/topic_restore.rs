@@ -231,7 +231,10 @@ fn short_retention(_shared: &str) -> Result<()> {
         "allow.everyone.if.no.acl.found=true",
     ])?;
     wait_for_backup(&broker)?;
-    run(&broker, "topics alter orders --config retention.ms=1")?;
+    run(
+        &broker,
+        "topics alter orders --config retention.ms=1ms --yes",
+    )?;
     wait::soon("all records expire", || {
         Ok(spoken::start(&broker.address, "orders")? == RECORDS as i64)
     })?;

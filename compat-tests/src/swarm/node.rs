@@ -208,7 +208,8 @@ pub fn run(binary: &Path, dir: &Path, line: &str, within: Duration) -> Result<Ou
         .open(dir.join("commands.log"))?;
     writeln!(log, "{text}({:.1?})", started.elapsed())?;
     Ok(Output {
-        succeeded: status.is_ok_and(|status| status.success()),
+        succeeded: status
+            .is_ok_and(|status| dohle_testkit::process::has_completed(&command, status)),
         text,
     })
 }

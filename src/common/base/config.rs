@@ -22,6 +22,7 @@ mod listener;
 mod listener_rules;
 pub mod load;
 mod login_module;
+mod mistakes;
 mod options;
 mod overrides;
 mod properties;
@@ -56,8 +57,11 @@ pub use ensemble::{CredentialMode, EnsembleVoter, HostPort, Password, PlaintextP
 pub use environment::{FOR_SCRIPTS as VARIABLES_OF_SCRIPTS, option_of as option_of_variable};
 pub use group_options::{GROUP_OPTIONS, GroupConfig};
 pub use listener::{Listener, ProtocolMap, SecurityProtocol};
-pub use load::{ConfigError, DEFAULTS_VARIABLE, client_options, examine, follows, load};
+pub use load::{
+    ConfigError, DEFAULTS_VARIABLE, client_options, examine, follows, load, similar_option,
+};
 pub use login_module::LoginModule;
+pub use mistakes::{Mistake, missing_unit, mistakes};
 pub use options::{InvalidConfig, OptionSpec, UpdateMode, Valid};
 pub use overrides::{ConfigOverrides, ConfigText};
 pub use properties::parse as parse_properties;

@@ -103,6 +103,14 @@ pub fn to_kafka_value(name: &str, text: &str) -> Result<String, String> {
     }
 }
 
+/// Like [`to_kafka_value`], but rejects a retention that seems to lack its unit. Kafka's tools and `rpk` take such a number literally.
+pub fn to_checked_value(name: &str, text: &str) -> Result<String, String> {
+    match config::missing_unit(name, text) {
+        Some(cause) => Err(format!("invalid value for {name}: {cause}")),
+        None => to_kafka_value(name, text),
+    }
+}
+
 /// The value with a unit, such as `7d`, or `None` if the plain value is the best form.
 ///
 /// The result is exact: [`to_kafka_value`] converts it back to `value`.
@@ -113,6 +121,7 @@ pub fn readable(name: &str, value: &str) -> Option<String> {
     let number: i64 = value.trim().parse().ok().filter(|number| *number > 0)?;
     let (scale, units): (i64, &[(i64, &str)]) = match unit(name) {
         Unit::None => return None,
+        Unit::Bytes if config::missing_unit(name, value).is_some() => (1, &[(1, "B")]),
         Unit::Bytes => (1, SIZES.as_slice()),
         Unit::Ms => (1, DURATIONS.as_slice()),
         Unit::Seconds => (1000, DURATIONS.as_slice()),
@@ -137,13 +146,14 @@ mod tests {
             ("retention.ms", "unlimited", "-1"),
             ("retention.bytes", "10GiB", "10737418240"),
             ("retention.bytes", "5GB", "5000000000"),
+            ("retention.bytes", "5B", "5"),
             ("log.retention.hours", "7d", "168"),
             ("max.compaction.lag.ms", "unlimited", "9223372036854775807"),
             ("max.connections", "unlimited", "2147483647"),
             ("share.record.lock.duration.ms", "2min", "120000"),
             ("producer_byte_rate", "10MiB", "10485760"),
         ] {
-            assert_eq!(to_kafka_value(name, text).unwrap(), number, "{name}");
+            assert_eq!(to_checked_value(name, text).unwrap(), number, "{name}");
             assert_eq!(readable(name, number).unwrap(), text, "{name}");
         }
         let rate = to_kafka_value("consumer_byte_rate", "1.5 KiB/s");

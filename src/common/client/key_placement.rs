@@ -57,6 +57,11 @@ impl KeyPlacement {
             .filter(|found| *found != Partitioner::Crc32 || !key.is_empty())
     }
 
+    /// Whether the topic is known to be compacted, and to have keys in other partitions than the partitioner chooses.
+    pub fn is_misplaced(&self) -> bool {
+        !self.is_policy_unknown && self.misses.contains_key(&self.used)
+    }
+
     /// Like `warning`, for a known key.
     pub fn warning_for(&self, topic: &str, key: &[u8], is_tombstone: bool) -> Option<String> {
         if self.detected_for(key) == self.detected() {

@@ -1,4 +1,4 @@
-//! Warns before records are written with timestamps that make retention delete them at once.
+//! Detects timestamps of new records that would make retention delete them at once.
 
 use crate::configs::TOPIC;
 use crate::log_position::{SECONDS_SINCE_1970, show};
@@ -47,14 +47,14 @@ impl Retention {
         let is_in_seconds = SECONDS_SINCE_1970.contains(&timestamp);
         let consequence = match self {
             Self::Ms(ms) if expires_within(ms) => format!(
-                "The retention of {topic} ({}) counts from that time, so such records will soon be deleted",
+                "The retention of {topic} ({}) counts from that time, so such records would soon be deleted",
                 span(ms)
             ),
             Self::Unknown if expires_within(DEFAULT_RETENTION_MS) => format!(
                 "The retention of {topic} is unknown; the default would soon delete such records"
             ),
             Self::Unlimited | Self::Ms(_) if is_in_seconds => {
-                "Lookups by time will miss such records".to_owned()
+                "Lookups by time would miss such records".to_owned()
             }
             _ => return None,
         };

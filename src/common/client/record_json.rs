@@ -147,7 +147,13 @@ fn number(object: &mut Map<String, Value>, name: &str) -> Result<Option<i64>, St
     }
 }
 
-/// Parses a record from JSON. Ignores the fields that give the record's original position, and the decoded copies of its key and value.
+/// Whether `dohle consume` has marked the record as part of an aborted transaction.
+pub fn is_aborted(line: &[u8]) -> bool {
+    let object = serde_json::from_slice::<Value>(line).unwrap_or_default();
+    object.get("transaction").and_then(Value::as_str) == Some("aborted")
+}
+
+/// Parses a record from JSON, and rejects one that is marked as uncommitted. Ignores the fields that give the record's original position, and the decoded copies of its key and value.
 pub fn read(line: &[u8]) -> Result<OwnedRecord, String> {
     let object = serde_json::from_slice(line).map_err(|error| format!("invalid JSON: {error}"))?;
     let Value::Object(mut object) = object else {
@@ -174,13 +180,12 @@ pub fn read(line: &[u8]) -> Result<OwnedRecord, String> {
     let timestamp = number(&mut object, "timestamp")?;
     let partition = number(&mut object, "partition")?;
     let partition = partition.map(i32::try_from).transpose();
-    for ignored in [
-        "topic",
-        "offset",
-        "key_decoded",
-        "value_decoded",
-        "transaction",
-    ] {
+    if let Some(Value::String(outcome)) = object.remove("transaction") {
+        return Err(format!(
+            "the record's transaction is {outcome}, and a copy would commit it: export with `dohle consume --committed`, or remove the field transaction"
+        ));
+    }
+    for ignored in ["topic", "offset", "key_decoded", "value_decoded"] {
         object.remove(ignored);
     }
     known(&object)?;

@@ -69,6 +69,11 @@ impl Answer {
             well: all_clear,
         }
     }
+
+    /// False if all findings are notices.
+    pub fn has_problem(&self) -> bool {
+        self.well.is_none()
+    }
 }
 
 impl fmt::Display for Finding {

@@ -60,17 +60,28 @@ pub struct Expiry {
     pub loss: Loss,
 }
 
+impl Loss {
+    pub fn is_nothing(self) -> bool {
+        matches!(
+            self,
+            Self::Nothing
+                | Self::Records {
+                    expired: Some(0),
+                    ..
+                }
+                | Self::Bytes(Some(0))
+                | Self::Offsets {
+                    empty_groups: Some(0)
+                }
+        )
+    }
+}
+
 impl std::fmt::Display for Loss {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match *self {
-            Self::Nothing
-            | Self::Records {
-                expired: Some(0), ..
-            }
-            | Self::Bytes(Some(0))
-            | Self::Offsets {
-                empty_groups: Some(0),
-            } => write!(f, "nothing"),
+            Self::Nothing => write!(f, "nothing"),
+            _ if self.is_nothing() => write!(f, "nothing"),
             Self::Records {
                 expired: Some(expired),
                 total,

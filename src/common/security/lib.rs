@@ -1,5 +1,6 @@
 //! Authentication and authorization. This module only makes decisions; socket and file I/O are in `net`.
 
+pub mod access_syntax;
 pub mod acl;
 pub mod allowance;
 pub mod audit_topic;

@@ -10,8 +10,8 @@ use rustls::pki_types::pem::PemObject as _;
 use super::security;
 use crate::listeners::registered_host;
 use dohle_base::config::{
-    self, AuthorizerClass, BrokerConfig, ClientAuth, EnsembleVoter, Listener, PAGES,
-    SecurityProtocol,
+    self, AuthorizerClass, BrokerConfig, ClientAuth, EnsembleVoter, Listener, Mistake, Origin,
+    PAGES, SecurityProtocol,
 };
 use dohle_metadata_driver::zab_link::LinkOptions;
 use dohle_metadata_driver::zab_link::credentials::Credentials;
@@ -21,19 +21,35 @@ use dohle_security::acl::AclSet;
 use dohle_security::scram::ScramMechanism;
 use dohle_security::{first_users, principal_mapping, subject};
 
-/// One line per warning, each starting with the option's name. Warnings about individual options come first.
+/// The mistakes that allow a start, and the warnings. Each line starts with the option's name.
 pub fn startup_warnings(config: &BrokerConfig) -> Vec<String> {
+    let mistakes = mistakes(config).into_iter().map(|mistake| mistake.text);
+    mistakes.chain(warnings(config)).collect()
+}
+
+/// The mistakes in single options, and in their combinations.
+pub fn mistakes(config: &BrokerConfig) -> Vec<Mistake> {
+    let mut mistakes = config::mistakes(config);
+    mistakes.extend(without_authorizer(config));
+    let others = [
+        localhost_warning(config),
+        without_certificates(config),
+        one_authority_for_all(config),
+    ];
+    let others = others.into_iter().flatten();
+    mistakes.extend(others.map(|text| Mistake::new(text, false)));
+    mistakes
+}
+
+/// Describes the settings that may be deliberate.
+pub(crate) fn warnings(config: &BrokerConfig) -> Vec<String> {
     let mut warnings = config::warnings(config);
-    warnings.extend(localhost_warning(config));
     warnings.extend(unreachable_host_warning(config));
     warnings.extend(without_voters(config));
-    warnings.extend(without_authorizer(config));
     warnings.extend(super_users_of_no_certificate(config));
     warnings.extend(console_password_warning(config));
     warnings.extend(unreadable_metrics(config));
     warnings.extend(first_users_warning(config));
-    warnings.extend(without_certificates(config));
-    warnings.extend(one_authority_for_all(config));
     warnings.extend(refused_by_servers(config));
     warnings.extend(short_secret_warnings(config));
     for (name, protocol) in listeners(config) {
@@ -134,19 +150,26 @@ fn without_voters(config: &BrokerConfig) -> Option<String> {
     is_alone.then(|| warning.to_owned())
 }
 
-/// Warns about access options that have no effect without an authorizer.
-fn without_authorizer(config: &BrokerConfig) -> Option<String> {
+/// Access options have no effect without an authorizer. Compose files often have them anyway, so they allow a start, unless the node is new and
+/// is told to deny access.
+fn without_authorizer(config: &BrokerConfig) -> Option<Mistake> {
     const RULE: &str = "allow.everyone.if.no.acl.found";
-    let has_rule = config.origin(RULE).is_some() && !config.allow_everyone_if_no_acl_found;
+    let denial = config
+        .origin(RULE)
+        .filter(|_| !config.allow_everyone_if_no_acl_found);
     let option = match config.super_users.trim() {
         _ if config.authorizer_class_name != AuthorizerClass::None => return None,
-        "" if has_rule => RULE,
+        _ if denial.is_some() => RULE,
         "" => return None,
         _ => "super.users",
     };
-    Some(format!(
-        "{option}: has no effect because authorizer.class.name is not set; every client has full access"
-    ))
+    let text = format!(
+        "{option}: has no effect because authorizer.class.name is not set, so every client has full access: set \
+         authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer, or remove {option}"
+    );
+    let prevents_start =
+        denial.is_some_and(|origin| origin != Origin::Environment) && security::is_new(config);
+    Some(Mistake::new(text, prevents_start))
 }
 
 /// Warns about super users that look like certificate subjects, but that no certificate maps to here.
@@ -297,7 +320,7 @@ fn without_certificates(config: &BrokerConfig) -> Option<String> {
         .filter(|(_, own)| config.ssl_client_auth != ClientAuth::None && !is_set(own));
     let (name, own) = unaffected.next()?;
     Some(format!(
-        "{OPTION}: does not apply to listener {name}, which uses SASL: set {own} to request a client certificate as well"
+        "{OPTION}: does not apply to listener {name}, which uses SASL: set {own} to required for a client certificate as well, or to none"
     ))
 }
 
@@ -374,6 +397,23 @@ mod tests {
             );
             assert!(found.concat().contains(expected.unwrap_or("")), "{found:?}");
         }
+    }
+
+    #[test]
+    fn only_a_new_node_refuses_a_denial_without_an_authorizer() {
+        let dir = tempfile::tempdir().unwrap();
+        let prevents_start = |option: &str| {
+            let set = [
+                format!("log.dirs={}", dir.path().display()),
+                option.to_owned(),
+            ];
+            let mistake = without_authorizer(&config::load(None, &set).unwrap());
+            mistake.unwrap().prevents_start
+        };
+        let denial = "allow.everyone.if.no.acl.found=false";
+        assert!(prevents_start(denial) && !prevents_start("super.users=User:a"));
+        std::fs::create_dir(dir.path().join(dohle_log::ZAB_DIR)).unwrap();
+        assert!(!prevents_start(denial));
     }
 
     #[test]

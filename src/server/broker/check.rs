@@ -6,12 +6,9 @@
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 
-use rustix::fs::{Access, access};
-use rustix::io::Errno;
-
 use super::security;
 use super::{BrokerError, ZabPeerError};
-use crate::access_warnings::startup_warnings;
+use crate::access_warnings::{mistakes, warnings};
 use crate::http_ports::{host_and_port, split_list};
 use crate::listeners::registered_host;
 use dohle_base::config::broker::absolute;
@@ -33,7 +30,7 @@ const REDPANDA: &str = "http.redpanda.listen";
 /// The results of the check. No two lines report the same problem.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// Problems that prevent the node from starting.
+    /// Problems that prevent the node from starting, and mistakes.
     pub faults: Vec<String>,
     /// Problems that do not prevent the node from starting, but keep it from serving some clients.
     pub warnings: Vec<String>,
@@ -53,8 +50,8 @@ impl Findings {
 /// `service_faults` are the results of the services' own checks.
 pub fn examine(config: &BrokerConfig, service_faults: Vec<String>) -> Findings {
     let mut found = Findings {
-        warnings: startup_warnings(config),
-        ..Findings::default()
+        faults: Vec::from_iter(mistakes(config).into_iter().map(|mistake| mistake.text)),
+        warnings: warnings(config),
     };
     for fault in faults(config) {
         add(&mut found.faults, fault.to_string());
@@ -104,6 +101,9 @@ pub fn examine(config: &BrokerConfig, service_faults: Vec<String>) -> Findings {
     let before = found.faults.len();
     directories(config, &mut found.faults);
     if found.faults.len() == before {
+        found.faults.extend(foreign_dirs(config));
+    }
+    if found.faults.len() == before {
         voters(config, &mut found);
     }
     found
@@ -129,31 +129,6 @@ fn declared_topic_warnings(config: &BrokerConfig) -> Vec<String> {
         }
     }
     warnings
-}
-
-/// Warns about a retention such as `30`, whose author probably meant days.
-pub fn retention_warnings(config: &BrokerConfig) -> Vec<String> {
-    let of_topics = declared_topics::of(config).iter().map(|topic| {
-        let ms = topic
-            .configs
-            .get("retention.ms")
-            .and_then(|ms| ms.as_str().parse().ok());
-        (
-            format!("create.topics: the retention of {}", topic.name),
-            ms,
-        )
-    });
-    let of_broker = (
-        "log.retention.ms: the retention".to_owned(),
-        config.log_retention_ms,
-    );
-    let warnings = of_topics.chain([of_broker]).filter_map(|(subject, ms)| {
-        let ms = ms.filter(|ms| (1..1000).contains(ms))?;
-        Some(format!(
-            "{subject} is {ms} milliseconds, so the brokers may permanently delete records at once; for days, write {ms}d"
-        ))
-    });
-    warnings.collect()
 }
 
 /// Finds ports that are configured twice, and addresses that this machine does not have, without listening on them.
@@ -194,19 +169,15 @@ fn addresses(config: &BrokerConfig, found: &mut Findings) {
                 format!("port {port} is also used by {other}: use a different port for each");
             found.add_bind_error(option, &reason);
         }
-        // Only a warning, because the file may be meant for another machine.
         let address = host.parse::<IpAddr>().ok().filter(|_| !is_anywhere(host));
         let bound = address.map(|address| UdpSocket::bind((address, 0)));
         if bound.is_some_and(|bound| {
             bound.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
         }) {
-            let effect = match *option {
-                REDPANDA => "would not listen on it",
-                _ => "would not start here",
-            };
-            let message =
-                format!("{option}: {host} is not an address of this machine, so the node {effect}");
-            add(&mut found.warnings, message);
+            let reason = format!(
+                "{host} is not an address of this machine: run the check on the node's machine"
+            );
+            found.add_bind_error(option, &reason);
         }
     }
 }
@@ -220,11 +191,8 @@ fn directories(config: &BrokerConfig, faults: &mut Vec<String>) {
         faults.push(format!(
             "log.durable.journal.dir: {file} is a file: specify a directory"
         ));
-    } else if access(journal.as_str(), Access::WRITE_OK) == Err(Errno::ROFS) {
-        faults.push(format!(
-            "log.durable.journal.dir: {journal} is on a read-only file system: remount it read-write, or specify another directory"
-        ));
     }
+    faults.extend(crate::writable_dirs::faults(config));
     for dir in &config.log_dirs {
         let name = dir.display();
         if dir.is_file() {
@@ -245,27 +213,25 @@ fn directories(config: &BrokerConfig, faults: &mut Vec<String>) {
     }
 }
 
-/// Log directories whose content prevents a start. These are not faults, because a file is often checked on a machine where Kafka still uses it.
-pub fn log_dir_warnings(config: &BrokerConfig) -> Vec<String> {
+/// Log directories whose content prevents a start.
+fn foreign_dirs(config: &BrokerConfig) -> Vec<String> {
     let admitted = Admitted {
         other_files: config.log_dirs_allow_other_files,
         ..Admitted::default()
     };
     let dirs = config.log_dirs.iter();
     let errors = dirs.filter_map(|dir| foreign_content(&RealStorage, dir, admitted));
-    let mut warnings = Vec::from_iter(
-        errors.map(|error| format!("the node would not start on this machine: {error}")),
-    );
+    let mut faults = Vec::from_iter(errors.map(|error| error.to_string()));
     // Kafka's data disks look like dohle's, if its metadata is on another disk.
     let with = |name: &str| config.log_dirs.iter().find(|dir| dir.join(name).exists());
     if let (true, Some(dir), None) = (
-        warnings.is_empty(),
+        faults.is_empty(),
         with("replication-offset-checkpoint"),
         with(ZAB_DIR),
     ) {
-        warnings.push(format!("log.dirs: {} has logs, but no directory has dohle's metadata. If they are Apache Kafka data, use another directory, and run `dohle import`", dir.display()));
+        faults.push(format!("log.dirs: {} has logs, but no directory has dohle's metadata. If they are Apache Kafka data, use another directory, and run `dohle import`", dir.display()));
     }
-    warnings
+    faults
 }
 
 /// Compares the voters on disk with the configured ones.
@@ -418,22 +384,6 @@ mod tests {
     }
 
     #[test]
-    fn a_retention_below_a_second_is_reported() {
-        for (option, expected) in [
-            ("log.retention.ms=30", 1),
-            ("log.retention.ms=30d", 0),
-            ("log.retention.ms=-1", 0),
-            (
-                "create.topics=a:1:1:retention.ms=30,b:1:1:retention.ms=30s,c",
-                1,
-            ),
-        ] {
-            let config = load(None, &[option.to_owned()]).unwrap();
-            assert_eq!(retention_warnings(&config).len(), expected, "{option}");
-        }
-    }
-
-    #[test]
     fn the_voters_on_the_disk_are_compared_with_the_option_while_the_server_runs() {
         let dir = tempfile::tempdir().unwrap();
         let voters = [(1, "a"), (2, "b")].map(|(id, host)| (NodeId(id), Voter::at(host, 9093)));
@@ -484,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_directory_with_foreign_content_gets_a_warning() {
+    fn a_log_directory_with_foreign_content_is_a_fault() {
         for (file, content, expected) in [
             ("bootstrap.checkpoint", "", Some("Apache Kafka data")),
             ("meta.properties", "broker.id=1", Some("Apache Kafka data")),
@@ -497,7 +447,7 @@ mod tests {
             let mut config = BrokerConfig::default();
             let path = dir.path().to_str().unwrap();
             config.set_static("log.dirs", path, Origin::File).unwrap();
-            let text = log_dir_warnings(&config).concat();
+            let text = foreign_dirs(&config).concat();
             let is_match = expected.map_or(text.is_empty(), |part| text.contains(part));
             assert!(is_match, "{file}: {text}");
         }
@@ -530,10 +480,9 @@ mod tests {
             );
         }
         let elsewhere = found(&[("listeners", "PLAINTEXT://203.0.113.9:1")]);
-        assert!(elsewhere.faults.is_empty(), "{elsewhere:?}");
         assert!(
             elsewhere
-                .warnings
+                .faults
                 .concat()
                 .contains("not an address of this machine"),
             "{elsewhere:?}"

@@ -116,12 +116,18 @@ pub fn output_with_input(command: &mut Command, input: &[u8]) -> Result<Output> 
     })
 }
 
+/// Whether the command has done its job. `dohle explain` exits with 3 if it has found a problem.
+pub fn has_completed(command: &Command, status: std::process::ExitStatus) -> bool {
+    let is_diagnosis = command.get_args().any(|word| word == "explain");
+    status.success() || (is_diagnosis && status.code() == Some(3))
+}
+
 /// Runs the command, and returns its standard output. Fails if the command fails.
 pub fn run(command: &mut Command) -> Result<String> {
     let output = command.output();
     let output = output.with_context(|| format!("cannot run {command:?}"))?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    if !output.status.success() {
+    if !has_completed(command, output.status) {
         let args: Vec<_> = command.get_args().collect();
         bail!(
             "{args:?}: {text}{}",

@@ -3,6 +3,7 @@
 pub(crate) mod acls;
 pub(crate) mod balance;
 pub(crate) mod brokers;
+mod config_checks;
 pub(crate) mod configs;
 pub(crate) mod groups;
 mod membership;

@@ -1,5 +1,7 @@
 //! The commands that connect as a Kafka client, and so work with any Kafka cluster. Each has its own module.
 
+use std::process::{ExitCode, Termination};
+
 use clap::Subcommand;
 use dohle_command::connect::Cluster;
 
@@ -18,9 +20,9 @@ macro_rules! client_commands {
             $($(#[$($attribute)+])* $name($module::$args),)+
         }
 
-        pub fn run(command: ClientCommand, cluster: &Cluster) -> Result<(), String> {
+        pub fn run(command: ClientCommand, cluster: &Cluster) -> Result<ExitCode, String> {
             match command {
-                $(ClientCommand::$name(args) => $module::run(args, cluster),)+
+                $(ClientCommand::$name(args) => $module::run(args, cluster).map(Termination::report),)+
             }
         }
     };
@@ -67,5 +69,7 @@ client_commands! {
     /// Show what retention would delete, and resume it after a restore or an import
     Retention(retention::Retention),
     /// Diagnose problems such as consumer lag or a partition without a leader
+    ///
+    /// The exit status is 3 if there is a problem.
     Explain(explain::Explain),
 }

@@ -160,7 +160,8 @@ pub fn run(commit: Option<&str>) -> ExitCode {
     if let [_, first, arguments @ ..] = words.as_slice()
         && first == dohle_image::COMMAND
     {
-        return exit_code(dohle_image::run(arguments, &command_line::command_name));
+        let outcome = dohle_image::run(arguments, &command_line::command_name);
+        return exit_code(outcome.map(|()| ExitCode::SUCCESS));
     }
     let (cli, invocation) = command_line::parse(words).unwrap_or_else(|error| {
         if let (clap::error::ErrorKind::DisplayVersion, Some(commit)) = (error.kind(), commit) {
@@ -177,9 +178,9 @@ pub fn run(commit: Option<&str>) -> ExitCode {
     exit_code(dispatch(cli, &invocation))
 }
 
-fn exit_code(outcome: Result<(), String>) -> ExitCode {
+fn exit_code(outcome: Result<ExitCode, String>) -> ExitCode {
     match outcome {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(status) => status,
         Err(error) => {
             print_error(&error);
             ExitCode::FAILURE
@@ -187,7 +188,7 @@ fn exit_code(outcome: Result<(), String>) -> ExitCode {
     }
 }
 
-fn dispatch(cli: Cli, invocation: &Invocation) -> Result<(), String> {
+fn dispatch(cli: Cli, invocation: &Invocation) -> Result<ExitCode, String> {
     if let Some(word) = cli.file.as_deref().filter(|file| !file.exists()) {
         let word = word.display();
         return Err(format!(
@@ -203,9 +204,10 @@ fn dispatch(cli: Cli, invocation: &Invocation) -> Result<(), String> {
     if let Some(announcement) = target.announcement(invocation) {
         print_error(&announcement);
     }
-    match (cli.command, target) {
+    let outcome = match (cli.command, target) {
         (Some(Command::Client(command)), Target::Cluster(cluster)) => {
-            client_command::run(command, &cluster).and_then(|()| terminal::check_output())
+            let status = client_command::run(command, &cluster)?;
+            return terminal::check_output().map(|()| status);
         }
         (Some(command), Target::RunningNode(config)) => run_on_node(command, &config),
         (Some(Command::Check { .. }), Target::LocalNode { file, set }) => {
@@ -221,7 +223,8 @@ fn dispatch(cli: Cli, invocation: &Invocation) -> Result<(), String> {
         (Some(Command::KubernetesSecret(args)), _) => kubernetes_secret::run(&args),
         (Some(Command::AsOwnerOf { dir, args }), _) => as_owner::run(&dir, &args),
         _ => Err(wrong_target()),
-    }
+    };
+    outcome.map(|()| ExitCode::SUCCESS)
 }
 
 /// Fails if the node that responds is not the one that the configuration file describes.
@@ -268,6 +271,12 @@ fn run_on_node(command: Command, config: &BrokerConfig) -> Result<(), String> {
 }
 
 fn run_locally(command: Option<Command>, config: BrokerConfig) -> Result<(), String> {
+    let mut mistakes = broker::mistakes(&config);
+    mistakes.retain(|mistake| mistake.prevents_start);
+    if !mistakes.is_empty() {
+        let texts = mistakes.into_iter().map(|mistake| mistake.text);
+        return Err(lines(&Vec::from_iter(texts)));
+    }
     match command {
         None | Some(Command::Run(_)) => serve(config),
         Some(Command::Config(_)) => {
@@ -324,11 +333,7 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
             false => println_line(&format!("warning: {warning}")),
         }
     }
-    for warning in broker::retention_warnings(&config)
-        .into_iter()
-        .chain(broker::login_warning(&config))
-        .chain(broker::log_dir_warnings(&config))
-    {
+    if let Some(warning) = broker::login_warning(&config) {
         terminal::print_warning(&warning);
     }
     if let Some(warning) = dohle_net::http_credentials::super_user_warning(&config) {

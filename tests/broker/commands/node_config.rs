@@ -31,7 +31,7 @@ fn the_image_passes_the_mounted_file_to_node_commands() {
 }
 
 #[test]
-fn check_prints_new_warnings_to_standard_error() {
+fn check_reports_all_mistakes_and_warnings_together() {
     let dir = tempfile::tempdir().unwrap();
     let options = "super.users=User:a\\nUser:b\nhttp.tls=true\nlistener.name.http.ssl.client.auth=required\nlog.retention.ms=6M";
     fs::write(dir.path().join("a.properties"), options).unwrap();
@@ -40,10 +40,10 @@ fn check_prints_new_warnings_to_standard_error() {
         .current_dir(dir.path())
         .output()
         .unwrap();
-    for warning in ["a line break", "reverse proxy presents", "M means minutes"] {
-        let warns = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains(warning);
+    for text in ["a line break", "reverse proxy presents", "M is ambiguous"] {
+        let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(
-            warns(&output.stderr) && !warns(&output.stdout),
+            !output.status.success() && stderr.contains(text),
             "{output:?}"
         );
     }
@@ -81,7 +81,7 @@ fn check_warns_on_standard_error_about_a_variable_with_escapes() {
     fs::write(dir.path().join("a.properties"), "").unwrap();
     let output = Command::new(DOHLE)
         .args(["check", "a.properties"])
-        .env("KAFKA_SUPER_USERS", r"User:CORP\\bob")
+        .env("KAFKA_BROKER_RACK", r"CORP\\bob")
         .current_dir(dir.path())
         .output()
         .unwrap();

@@ -254,8 +254,10 @@ fn the_last_records_are_counted_and_aborted_ones_are_marked() {
     assert_eq!(text(&user, "consume t -g g -F %s, --aborted"), "aborted,c,");
     let table = text(&user, "consume t");
     assert_eq!(table.matches("(aborted)").count(), 1, "{table}");
-    let warning = String::from_utf8(user.run("consume t --raw", b"").stderr).unwrap();
-    assert!(warning.contains("--committed"), "{warning}");
+    assert_eq!(text(&user, "consume t --raw"), "a\nb\nc\n");
+    let exported = user.stdout("consume t --json", b"");
+    user.stdout("produce copy --json --create", &exported);
+    assert_eq!(text(&user, "consume copy --raw"), "a\nb\nc\n");
 }
 
 #[test]
@@ -409,7 +411,7 @@ fn a_deletion_preview_rejects_a_compact_only_topic() {
 }
 
 #[test]
-fn produce_warns_if_a_compacted_topic_has_another_partitioner() {
+fn produce_fails_if_a_compacted_topic_has_another_partitioner() {
     let user = User::new();
     let input: Vec<String> = (0..30).map(|key| format!("{key}:v")).collect();
     for policy in ["compact", "delete"] {
@@ -422,21 +424,16 @@ fn produce_warns_if_a_compacted_topic_has_another_partitioner() {
             input.join("\n").as_bytes(),
         );
     }
-    for (flags, warns) in [
-        ("compact", true),
-        ("compact --partitioner crc32", false),
-        ("compact -p 1", false),
-        ("delete", false),
+    let error = user.error("produce compact -K : -Z", b"7:\n8:\n");
+    assert!(error.contains("--partitioner crc32"), "{error}");
+    assert_eq!(text(&user, "consume compact --json").lines().count(), 30);
+    for flags in [
+        "compact --partitioner crc32",
+        "compact --partitioner murmur2",
+        "compact -p 1",
+        "delete",
     ] {
-        let output = user.run(&format!("produce {flags} -K : -Z"), b"7:\n8:\n");
-        let errors = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.success(), "{errors}");
-        assert_eq!(
-            errors.matches("warning").count(),
-            usize::from(warns),
-            "{flags}: {errors}"
-        );
-        assert_eq!(errors.contains("--partitioner crc32"), warns, "{errors}");
+        user.stdout(&format!("produce {flags} -K : -Z"), b"7:\n8:\n");
     }
 }
 

@@ -70,16 +70,20 @@ fn records_without_a_timestamp_are_not_reported_as_old() {
             "{report}"
         );
     }
-    let warning = stderr(&user.run("groups reset g -t t --to 1h", b""));
-    assert!(warning.contains("no timestamp"), "{warning}");
+    let reset = "groups reset g -t t --to 1h --yes";
+    assert!(user.error(reset, b"").contains("no timestamp"));
+    assert_eq!(user.text("groups list --json"), "");
+    user.text(&format!("{reset} --skip-missing-timestamps"));
 }
 
 #[test]
-fn loading_expired_records_warns_unless_the_current_time_is_used() {
+fn loading_expired_records_fails_unless_the_current_time_is_used() {
     let user = User::new();
     let input = format!("{{\"value\":\"a\",\"timestamp\":{OLD}}}\n").repeat(2);
-    let warning = stderr(&user.run("produce old --json --create", input.as_bytes()));
-    assert_eq!(warning.matches("--current-time").count(), 1, "{warning}");
+    let error = user.error("produce old --json --create", input.as_bytes());
+    assert!(error.contains("--current-time"), "{error}");
+    assert_eq!(user.text("consume old --json"), "");
+    user.stdout("produce old --json --keep-timestamps", input.as_bytes());
     let output = user.run(
         "produce new --json --create --current-time",
         input.as_bytes(),

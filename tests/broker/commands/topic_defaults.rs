@@ -47,7 +47,7 @@ fn migrated_topics_keep_the_sources_default_retention() {
             "{topic}"
         );
         match topic {
-            "own" => user.text("configs reset topic/own retention.ms"),
+            "own" => user.text("configs reset topic/own retention.ms --yes"),
             _ => user.tool(
                 "kafka-configs.sh",
                 "--alter --topic inherits --delete-config retention.ms",

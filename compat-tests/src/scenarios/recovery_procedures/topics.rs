@@ -133,7 +133,10 @@ pub fn short_retention() -> Result<()> {
     start(&mut nodes)?;
     fill(&nodes)?;
     let only = &nodes[0];
-    run(only, "dohle topics alter orders -c retention.ms=60000")?;
+    run(
+        only,
+        "dohle topics alter orders -c retention.ms=60000 --yes",
+    )?;
     check(only, ORDERS, [])?;
     wait_for_backup(&nodes)?;
     let unchanged = section.row("it was emptied")?.find("dohle")?;

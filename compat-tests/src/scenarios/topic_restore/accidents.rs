@@ -66,7 +66,7 @@ fn wrong_policy(_shared: &str) -> Result<()> {
     wait_for_backup(&broker)?;
     run(
         &broker,
-        "topics alter orders --config cleanup.policy=delete --config retention.ms=1",
+        "topics alter orders --config cleanup.policy=delete --config retention.ms=1ms --yes",
     )?;
     wait::soon("the record expires", || {
         Ok(spoken::start(&broker.address, "orders")? == 1)
@@ -86,7 +86,7 @@ fn brief_policy(_shared: &str) -> Result<()> {
         write_compacted(&broker, &topic)?;
         run(
             &broker,
-            &format!("topics alter {topic} --config cleanup.policy=delete"),
+            &format!("topics alter {topic} --config cleanup.policy=delete --yes"),
         )?;
         run(&broker, &format!("topics delete {topic}"))?;
         run(&broker, &format!("topics restore {topic}"))?;

@@ -138,7 +138,7 @@ impl Operator<'_> {
         for topic in &self.shared.topics {
             if topic.is_compacted && !topic.has_table {
                 self.command(&format!(
-                    "configs set topic/{} cleanup.policy={policy}",
+                    "configs set topic/{} cleanup.policy={policy} --yes",
                     topic.name
                 ))?;
                 is_changed = true;

@@ -25,7 +25,7 @@ use crate::swarm::workloads::{Shared, tables};
 const CLONE_COMMANDS: [&str; 5] = [
     "produce tiered written-to-the-clone",
     "topics truncate tiered --yes",
-    "configs set topic/tiered retention.ms=1000",
+    "configs set topic/tiered retention.ms=1000 --yes",
     "configs set topic/tiered remote.storage.enable=false remote.log.delete.on.disable=true",
     "topics delete tiered",
 ];

@@ -73,8 +73,3 @@ pub(super) fn repeated(
     };
     ALL.into_iter().filter(is_repeated).collect()
 }
-
-/// Whether one source sets the option more than once. Only one of the values applies.
-pub fn is_repeated(config: &BrokerConfig, option: &str) -> bool {
-    config.repeated_lists.contains(&option)
-}

@@ -53,6 +53,8 @@ pub struct BrokerConfig {
     pub(super) load_warnings: Vec<super::Warning>,
     /// Whether `ensemble.secret` is the password of a Kafka controller listener.
     pub has_derived_secret: bool,
+    /// The mistakes that only the values as written show.
+    pub(super) load_mistakes: Vec<super::Mistake>,
     /// The dynamic configs: the cluster-wide defaults, and this broker's overrides.
     pub(super) cluster: Arc<ConfigOverrides>,
     pub(super) node: Arc<ConfigOverrides>,
@@ -249,6 +251,7 @@ impl BrokerConfig {
             repeated_lists: self.repeated_lists.clone(),
             value_files: self.value_files.clone(),
             load_warnings: self.load_warnings.clone(),
+            load_mistakes: self.load_mistakes.clone(),
             ..BrokerConfig::default()
         };
         for (name, (_, value)) in &self.statics {

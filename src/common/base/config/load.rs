@@ -13,10 +13,10 @@ use super::stray_secrets;
 use super::text::{self, Unmarked};
 use super::toml_file::{self, TomlError};
 use super::value::items;
-use super::value_warnings::{Warning, ambiguous_duration};
+use super::value_warnings::Warning;
 use super::{
-    BrokerConfig, Origin, access_lists, environment, kafka_roles, listener_rules, properties,
-    providers, security,
+    BrokerConfig, Origin, access_lists, environment, kafka_roles, listener_rules, mistakes,
+    properties, providers, security,
 };
 
 /// Kafka's default for `listeners`. A file that is migrated from Kafka keeps the same address.
@@ -119,7 +119,10 @@ pub fn examine(
     config.value_files.clone_from(&surroundings.value_files);
     config.load_warnings = surroundings.warnings_in_effect(&settings);
     faults.extend(stray_secrets::take_joined(&mut settings));
+    let written = Vec::from_iter(settings.iter().map(|setting| setting.value.clone()));
     faults.extend(providers::fetch(&mut settings));
+    let fetched = settings.iter().map(|setting| setting.value.clone());
+    let provided = Vec::from_iter(fetched.filter(|value| !written.contains(value)));
     let controllers = settings.text("controller.listener.names");
     let controllers = controllers.unwrap_or_default().to_ascii_lowercase();
     if let Some(password) = &surroundings.controller_password {
@@ -154,6 +157,8 @@ pub fn examine(
         let known = faults.iter().any(|fault| fault.key() == setting.name);
         faults.extend(apply(&mut config, setting, format).err().filter(|_| !known));
     }
+    note_mistakes(&mut config, &settings, &provided);
+    note_topic_variables(&mut config, &surroundings.unknown, variables);
     environment::drop_unverifiable_requests(&mut config, &defaulted);
     faults.extend(super::guarded_variables::faults(
         &surroundings.unknown,
@@ -172,6 +177,28 @@ pub fn examine(
     faults.extend(others);
     config.forget_without_effect(|name| faults.iter().any(|fault| fault.key() == name));
     (config, faults)
+}
+
+/// `provided` are the values that config providers have returned. Other options can be derived from parts of them.
+fn note_mistakes(config: &mut BrokerConfig, settings: &Settings, provided: &[String]) {
+    for setting in settings.iter() {
+        let is_provided = provided.iter().any(|text| text.contains(&setting.value));
+        let mistake = mistakes::of_setting(setting, is_provided, config);
+        config.load_mistakes.extend(mistake);
+    }
+}
+
+/// `unknown` are the names of the variables that match no broker option.
+fn note_topic_variables(
+    config: &mut BrokerConfig,
+    unknown: &[String],
+    variables: &[(String, String)],
+) {
+    for (name, value) in variables.iter().filter(|(name, _)| unknown.contains(name)) {
+        let option = environment::option_of(name);
+        let mistake = mistakes::topic_option(name, &option, value, Origin::Environment, config);
+        config.load_mistakes.extend(mistake);
+    }
 }
 
 /// Whether a default would override one of `pairs` that has another name.
@@ -295,7 +322,6 @@ fn apply(config: &mut BrokerConfig, setting: &Setting, format: Format) -> Result
         let small = "listener and mechanism names must be lowercase in option names";
         return Err(refused(small.to_owned()));
     }
-    config.load_warnings.extend(ambiguous_duration(name, value));
     config
         .set_static(name, value, *origin)
         .map_err(|error| match error {
@@ -334,11 +360,18 @@ fn without_effect(key: &str, is_kafkas: bool) -> Result<WithoutEffect, String> {
         _ if super::table_options::is_table_option(key) => {
             Err("this is a topic option, not a broker option".to_owned())
         }
-        Some((distance, name)) if distance <= key.len().div_ceil(2) => {
-            Err(format!("unknown option (did you mean {name}?)"))
-        }
-        _ => Err("unknown option (run dohle config to list all options)".to_owned()),
+        _ => Err(match similar_option(key) {
+            Some(name) => format!("unknown option (did you mean {name}?)"),
+            None => "unknown option (run dohle config to list all options)".to_owned(),
+        }),
     }
+}
+
+/// The broker option that the author of an unknown name probably meant.
+pub fn similar_option(key: &str) -> Option<&'static str> {
+    let of_topics = super::topic::spec(key).and_then(|spec| spec.synonyms.first().copied());
+    let near = nearest(key).filter(|(distance, _)| *distance <= key.len().div_ceil(2));
+    of_topics.or(near.map(|(_, name)| name))
 }
 
 fn is_guarded(key: &str) -> bool {

@@ -76,7 +76,8 @@ impl Unit {
         }
     }
 
-    pub(super) fn ms(self) -> Option<i64> {
+    /// The milliseconds in one unit of a duration.
+    pub fn ms(self) -> Option<i64> {
         match self {
             Unit::Ms => Some(1),
             Unit::Seconds => Some(1000),

@@ -19,24 +19,25 @@ use dohle_explain::Finding;
 use dohle_explain::retention_hold::{Expiry, Loss, Setting, finding};
 use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
+use dohle_protocol::messages::metadata_response::MetadataResponseTopic;
 use dohle_protocol::messages::{DescribeConfigsRequest, MetadataResponse, StrBytes};
 
-const TIME: &str = "retention.ms";
-const SIZE: &str = "retention.bytes";
-const POLICY: &str = "cleanup.policy";
-const TOMBSTONES: &str = "delete.retention.ms";
-const COMPACTION_LAG: &str = "min.compaction.lag.ms";
+pub(super) const TIME: &str = "retention.ms";
+pub(super) const SIZE: &str = "retention.bytes";
+pub(super) const POLICY: &str = "cleanup.policy";
+pub(super) const TOMBSTONES: &str = "delete.retention.ms";
+pub(super) const COMPACTION_LAG: &str = "min.compaction.lag.ms";
 const OFFSETS: &str = "offsets.retention.minutes";
-const TOPICS_PER_REQUEST: usize = 500;
+pub(super) const TOPICS_PER_REQUEST: usize = 500;
 
-type Leaders = BTreeMap<TopicPartition, i32>;
+pub(super) type Leaders = BTreeMap<TopicPartition, i32>;
 
 /// The distinct values that the brokers have for the options of one topic.
 #[derive(Default)]
-struct Settings(Vec<Setting>);
+pub(super) struct Settings(Vec<Setting>);
 
 impl Settings {
-    fn add(&mut self, config: &DescribeConfigsResourceResult, broker: i32) {
+    pub(super) fn add(&mut self, config: &DescribeConfigsResourceResult, broker: i32) {
         let (name, value) = (
             config.name.as_str(),
             config.value.as_deref().unwrap_or_default(),
@@ -78,12 +79,12 @@ impl Settings {
     }
 
     /// `None` unless the cleanup policy deletes segments.
-    fn retention(&self, name: &str) -> Option<&Setting> {
+    pub(super) fn retention(&self, name: &str) -> Option<&Setting> {
         self.policy("delete").and(self.shortest(name))
     }
 
     /// `None` unless the cleanup policy compacts.
-    fn compaction(&self) -> Option<(&Setting, Loss)> {
+    pub(super) fn compaction(&self) -> Option<(&Setting, Loss)> {
         let policy = self.policy("compact")?;
         match self.shortest(COMPACTION_LAG) {
             Some(lag) if lag.limit() == Some(i64::MAX) => Some((lag, Loss::Nothing)),
@@ -115,25 +116,19 @@ type Expiries = (Vec<Expiry>, Vec<i32>);
 pub fn expiries(client: &Client) -> BoxFuture<'_, Result<Expiries, ClientError>> {
     Box::pin(async move {
         let metadata = client.metadata(None, false).await?;
-        let mut topics: BTreeMap<String, Leaders> = BTreeMap::new();
-        for topic in metadata.topics.iter().filter(|topic| !topic.is_internal) {
-            let name = topic.name.as_ref().map_or("", |name| name.as_str());
-            let leaders = topic.partitions.iter().map(|partition| {
-                (
-                    TopicPartition::new(name, partition.partition_index),
-                    partition.leader_id.0,
-                )
-            });
-            topics.insert(name.to_owned(), leaders.collect_map());
-        }
+        let mut topics =
+            leaders_by_topic(metadata.topics.iter().filter(|topic| !topic.is_internal));
         let brokers: Vec<i32> = metadata.brokers.iter().map(|node| node.node_id.0).collect();
         let names: Vec<&String> = topics.keys().collect();
-        let (mut settings, mut of_brokers) = (BTreeMap::new(), Settings::default());
+        let mut settings: BTreeMap<String, Settings> = BTreeMap::new();
+        let mut of_brokers = Settings::default();
         let mut unreachable = Vec::new();
         for broker in brokers.iter().copied() {
             let described = async {
                 for names in names.chunks(TOPICS_PER_REQUEST) {
-                    describe(client, broker, names, &mut settings).await?;
+                    for (topic, config) in describe(client, broker, names).await? {
+                        settings.entry(topic).or_default().add(&config, broker);
+                    }
                 }
                 client
                     .configs(To::Broker(broker), (BROKER, &broker.to_string()))
@@ -178,6 +173,22 @@ pub fn expiries(client: &Client) -> BoxFuture<'_, Result<Expiries, ClientError>>
     })
 }
 
+pub(super) fn leaders_by_topic<'a>(
+    topics: impl Iterator<Item = &'a MetadataResponseTopic>,
+) -> BTreeMap<String, Leaders> {
+    let topics = topics.map(|topic| {
+        let name = topic.name.as_ref().map_or("", |name| name.as_str());
+        let leaders = topic.partitions.iter().map(|partition| {
+            (
+                TopicPartition::new(name, partition.partition_index),
+                partition.leader_id.0,
+            )
+        });
+        (name.to_owned(), leaders.collect_map())
+    });
+    topics.collect_map()
+}
+
 /// The brokers that have replicas, but that Metadata does not list.
 fn fenced_brokers(metadata: &MetadataResponse) -> BTreeSet<i32> {
     let mut fenced = BTreeSet::new();
@@ -190,7 +201,7 @@ fn fenced_brokers(metadata: &MetadataResponse) -> BTreeSet<i32> {
     fenced
 }
 
-fn is_unreachable(error: &ClientError) -> bool {
+pub(super) fn is_unreachable(error: &ClientError) -> bool {
     use ClientError::{Connection, Down, NoBroker, Silent};
     matches!(
         error,
@@ -207,12 +218,12 @@ fn expiry(topic: &str, setting: &Setting, loss: Loss) -> Expiry {
     }
 }
 
-async fn describe(
+/// The options that decide what expires, each with its topic.
+pub(super) async fn describe(
     client: &Client,
     broker: i32,
     topics: &[&String],
-    into: &mut BTreeMap<String, Settings>,
-) -> Result<(), ClientError> {
+) -> Result<Vec<(String, DescribeConfigsResourceResult)>, ClientError> {
     let keys = [TIME, SIZE, POLICY, TOMBSTONES, COMPACTION_LAG].map(StrBytes::from_static_str);
     let resources = topics.iter().map(|topic| {
         DescribeConfigsResource::default()
@@ -223,20 +234,19 @@ async fn describe(
     let request = DescribeConfigsRequest::default()
         .with_resources(resources.collect())
         .with_include_synonyms(true);
+    let mut found = Vec::new();
     for result in client.call(To::Broker(broker), &request).await?.results {
         let topic = result.resource_name.as_str();
         if let Some(refusal) = Refusal::of(result.error_code, result.error_message.as_deref()) {
             return Err(refusal.about(topic));
         }
-        let settings = into.entry(topic.to_owned()).or_default();
-        for config in &result.configs {
-            settings.add(config, broker);
-        }
+        let configs = result.configs.into_iter();
+        found.extend(configs.map(|config| (topic.to_owned(), config)));
     }
-    Ok(())
+    Ok(found)
 }
 
-async fn by_time(
+pub(super) async fn by_time(
     client: &Client,
     topics: &BTreeMap<String, Leaders>,
     settings: &BTreeMap<String, Settings>,
@@ -300,7 +310,7 @@ async fn by_time(
     Ok(expiries.collect())
 }
 
-async fn by_size(
+pub(super) async fn by_size(
     client: &Client,
     brokers: &[i32],
     topics: &BTreeMap<String, Leaders>,

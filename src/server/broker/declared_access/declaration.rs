@@ -6,17 +6,16 @@ use std::net::IpAddr;
 use super::list_text::{self, MISPLACED_COMMENT};
 use super::plan::alter_quota;
 use crate::access_errors::rejection;
-use crate::access_syntax::{
-    Mistake, Operations, Pattern, Principal, acl_mistake, parse_quota_name, unusual_name,
-};
 use dohle_base::config::Valid::Any;
-use dohle_base::config::access_lists::is_repeated;
 pub(super) use dohle_base::config::access_lists::{ACLS, QUOTAS, USERS};
 use dohle_base::config::service_options::{Violation, require};
 use dohle_base::config::{
     AuthorizerClass, BrokerConfig, Password, Unit, has_groups_claim, without_unit,
 };
 use dohle_security::ResourceType;
+use dohle_security::access_syntax::{
+    Mistake, Operations, Pattern, Principal, acl_mistake, parse_quota_name, unusual_name,
+};
 use dohle_security::acl::{Acl, PatternType, Permission, WILDCARD, is_host};
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::quota::{EntityName, Limit, QuotaEntity, QuotaKey};
@@ -79,11 +78,6 @@ impl Declaration {
                 &mut warnings,
             )?,
         };
-        for option in [USERS, ACLS, QUOTAS] {
-            if is_repeated(config, option) {
-                warnings.push(format!("{option}: set more than once, but only one value applies; put all entries in one list"));
-            }
-        }
         let names_group = declaration
             .acls
             .iter()
@@ -205,10 +199,8 @@ fn acls(lines: &[String], warnings: &mut Vec<String>) -> Result<BTreeSet<Acl>, S
         let denies = entry.iter().any(|acl| acl.permission == Permission::Deny);
         match mistake {
             // Unlike an ineffective allow ACL, this would leave access open.
-            Some(Mistake::Certain(reason)) if denies => return Err(about(reason)),
-            Some(Mistake::Certain(reason) | Mistake::Likely(reason)) => {
-                warnings.push(about(reason))
-            }
+            Some(mistake) if denies => return Err(about(mistake.reason())),
+            Some(mistake) => warnings.push(about(mistake.reason())),
             None => {}
         }
         acls.extend(entry);

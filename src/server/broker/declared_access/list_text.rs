@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::access_syntax::{QUOTES, is_invisible, unusual_name};
 use dohle_base::config::access_lists::{EMPTY, USERS, parse_array};
+use dohle_security::access_syntax::{QUOTES, is_invisible, unusual_name};
 
 pub(super) const MISPLACED_COMMENT: &str = "a comment needs its own line, which starts with #";
 

@@ -10,6 +10,7 @@ use dohle_controller::security_changes::SecurityCommand;
 use dohle_pages::components::warning;
 use dohle_pages::fields::Fields;
 use dohle_pages::response::PageError;
+use dohle_security::access_syntax::{Operations, Pattern, Principal, acl_mistake};
 use dohle_security::acl::{
     Acl, AclFilter, PatternFilter, PatternType, Permission, WILDCARD, is_host,
 };
@@ -178,11 +179,33 @@ pub(super) fn prepare_add(fields: &Fields) -> Result<Change, PageError> {
             "invalid host {host}: expected *, an IP address or a CIDR range"
         )));
     }
-    Ok(creation(vec![Acl {
+    let acl = Acl {
         host: host.to_owned(),
         permission: permission(fields)?,
         ..allow(fields, operation, kind, name)?
-    }]))
+    };
+    reject_mistake(&acl)?;
+    Ok(creation(vec![acl]))
+}
+
+/// The check of `dohle acls`.
+fn reject_mistake(acl: &Acl) -> Result<(), PageError> {
+    let resource = Pattern {
+        kind: acl.resource,
+        name: acl.name.clone(),
+        is_prefix: acl.pattern == PatternType::Prefixed,
+    };
+    let (principal, operations) = (
+        Principal(acl.principal.clone()),
+        Operations(vec![acl.operation]),
+    );
+    match acl_mistake(&principal, &operations, &resource, &acl.host) {
+        None => Ok(()),
+        Some(mistake) => Err(invalid(&format!(
+            "the ACL would not have its apparent effect: {}. To add it as written, use `dohle acls` with --force",
+            mistake.reason()
+        ))),
+    }
 }
 
 /// The existing ACL that the fields identify exactly.

@@ -95,10 +95,10 @@ async fn preview(form: Form<'_>, options: &[configs::Opt]) -> Result<Markup, Pag
         .iter()
         .filter_map(|option| Some((option.name.clone(), option.value.clone()?)))
         .collect_map();
-    Ok(form.confirmation(
-        &[(VERSION, &version)],
-        topic_options::comparison(&edits, &values),
-    ))
+    let ((kind, _), client) = (destination(form)?, form.client()?);
+    let deleted = topic_options::deletions(&client, (kind, form.name()), &edits).await;
+    let content = html! { (topic_options::comparison(&edits, &values)) (deleted) };
+    Ok(form.confirmation(&[(VERSION, &version)], content))
 }
 
 pub(super) fn prepare(form: Form<'_>) -> Result<Change, PageError> {

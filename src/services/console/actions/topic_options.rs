@@ -8,12 +8,12 @@ use super::apply::{Change, Effect, rejected};
 use super::forms::Form;
 use super::topics::{self, text};
 use dohle_base::cold::CollectMap;
-use dohle_client::config_units::{readable, to_kafka_value};
+use dohle_client::config_units::{readable, to_checked_value};
 use dohle_client::configs::{TOPIC, discarding_default};
-use dohle_client::facts::soon;
+use dohle_client::facts::{self, soon};
 use dohle_client::{Client, To};
 use dohle_controller::records::ConfigResourceType;
-use dohle_pages::components::{preview_or_error, warning};
+use dohle_pages::components::{grouped, preview_or_error, warning};
 use dohle_pages::fields::{Fields, VERSION, version_of};
 use dohle_pages::response::PageError;
 use dohle_protocol::messages::incremental_alter_configs_request::AlterableConfig;
@@ -73,7 +73,7 @@ pub(super) fn entered(fields: &Fields) -> Result<BTreeMap<String, Option<String>
         let (option, value) = (option.trim(), value.trim());
         let value = match value {
             "" => None,
-            _ => Some(to_kafka_value(option, value).map_err(PageError::BadRequest)?),
+            _ => Some(to_checked_value(option, value).map_err(PageError::BadRequest)?),
         };
         options.insert(option.to_owned(), value);
     }
@@ -197,7 +197,34 @@ async fn preview(
     let changes = edits(form.fields, current)?;
     let client = form.client()?;
     alter(&client, form.name(), &changes, true).await?;
-    Ok(form.confirmation(&[(VERSION, version)], comparison(&changes, values)))
+    let deleted = deletions(&client, (TOPIC, form.name()), &changes).await;
+    let content = html! { (comparison(&changes, values)) (deleted) };
+    Ok(form.confirmation(&[(VERSION, version)], content))
+}
+
+/// A table of the records that the changes would delete.
+pub(super) async fn deletions(
+    client: &Client,
+    resource: (i8, &str),
+    changes: &[(String, Option<String>)],
+) -> Markup {
+    const MAX_ROWS: usize = 100;
+    let operations = operations(changes);
+    let Ok(deletions) = soon(facts::deletions(client, resource, &operations)).await else {
+        return warning("The records that this change would delete could not be counted.");
+    };
+    html! { @if !deletions.is_empty() {
+        div.wide { table {
+            thead { tr { th { "Topic" } th { "Option" } th { "Records" } th { "Would delete" } } }
+            tbody { @for deletion in deletions.iter().take(MAX_ROWS) { tr {
+                td { (deletion.expiry.topic) }
+                td { code { (deletion.expiry.setting.name) } }
+                td { (deletion.records.map_or_else(|| "unknown".to_owned(), grouped)) }
+                td { strong { (deletion.expiry.loss.to_string()) } }
+            } } }
+        } }
+        @if deletions.len() > MAX_ROWS { p.quiet { "And " (deletions.len() - MAX_ROWS) " more." } }
+    } }
 }
 
 /// A table of the changes next to the effective `values`.

@@ -52,12 +52,12 @@ pub(crate) async fn for_form(
     )))
 }
 
-/// Scripts may send many requests, so only tombstones pay for a check.
+/// Describes why a tombstone may miss its key, and whether that is certain. Scripts may send many requests, so only tombstones pay for a check.
 pub(crate) async fn for_json(
     viewer: &Viewer,
     topic: &str,
     records: &[OwnedRecord],
-) -> Option<String> {
+) -> Option<(String, bool)> {
     let is_placed_by_key =
         |record: &OwnedRecord| record.key.is_some() && record.partition.is_none();
     if !records
@@ -66,6 +66,10 @@ pub(crate) async fn for_json(
     {
         return None;
     }
-    let warning = placement(viewer, topic).await.warning(topic, true)?;
-    Some(format!("{warning}. Set the field partition"))
+    let placement = placement(viewer, topic).await;
+    let cause = placement.warning(topic, true)?;
+    Some((
+        format!("{cause}. Set the field partition"),
+        placement.is_misplaced(),
+    ))
 }

@@ -249,7 +249,9 @@ async fn check_keys(
         }
         _ => {
             let warning = key_check::for_json(viewer, topic, records).await;
-            warning.map(|warning| format!("Nothing was written, because of a warning: {warning}."))
+            warning.map(|(warning, _)| {
+                format!("Nothing was written, because of a warning: {warning}.")
+            })
         }
     };
     warning.map_or(Ok(()), |warning| Err(PageError::Conflict(warning)))
@@ -314,11 +316,12 @@ fn numbered_lines(body: &[u8]) -> Vec<(usize, &[u8])> {
     lines
 }
 
-async fn retention_warning(
+/// Describes why a timestamp looks wrong, and whether that is certain.
+async fn check_timestamps(
     viewer: &Viewer,
     topic: &str,
     records: &[OwnedRecord],
-) -> Option<String> {
+) -> Option<(String, bool)> {
     let oldest = records.iter().filter_map(|record| record.timestamp).min()?;
     let client = viewer.client().ok()?;
     let retention = match viewer.may_describe_configs(topic) {
@@ -326,9 +329,10 @@ async fn retention_warning(
         false => Retention::Unknown,
     };
     let warning = retention.warning(topic, oldest, before_now(0))?;
-    Some(format!(
-        "{warning}. To use the current time instead, omit the field timestamp"
-    ))
+    let text = format!(
+        "{warning}. Omit the field timestamp to use the current time, or use `dohle produce --keep-timestamps`"
+    );
+    Some((text, retention != Retention::Unknown))
 }
 
 async fn write_lines(
@@ -343,14 +347,19 @@ async fn write_lines(
         records.push(record_json::read(line).map_err(PageError::BadRequest)?);
     }
     progress.failed = None;
-    let warnings = [
+    let findings = [
         key_check::for_json(viewer, topic, &records).await,
-        retention_warning(viewer, topic, &records).await,
+        check_timestamps(viewer, topic, &records).await,
     ];
-    progress.warning = warnings
-        .into_iter()
-        .flatten()
-        .reduce(|first, second| format!("{first}; {second}"));
+    // A user who may only write cannot have the topic checked, and gets a warning.
+    let mut warnings = Vec::new();
+    for (text, is_certain) in findings.into_iter().flatten() {
+        if is_certain {
+            return Err(PageError::Conflict(text));
+        }
+        warnings.push(text);
+    }
+    progress.warning = (!warnings.is_empty()).then(|| warnings.join("; "));
     write(viewer, topic, &records, progress).await
 }
 

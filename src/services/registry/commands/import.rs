@@ -34,6 +34,9 @@ pub struct Import {
     /// Client properties for the source: basic.auth.user.info, bearer.auth.token, ssl.keystore.location, …
     #[arg(long, value_name = "FILE")]
     source_config: Option<PathBuf>,
+    /// Import without the settings of the source that this registry does not support
+    #[arg(long)]
+    skip_unsupported: bool,
     /// Check for conflicts and count the versions, but change nothing
     #[arg(long)]
     dry_run: bool,
@@ -49,6 +52,8 @@ struct Settings {
     /// The target's mode before the import. A subject's `IMPORT` mode is ignored, because an interrupted run has set it.
     previous_mode: Option<String>,
     current_mode: Option<String>,
+    /// The names of the source's settings that cannot be copied.
+    unsupported: Vec<String>,
 }
 
 impl Import {
@@ -100,9 +105,24 @@ impl Import {
             target,
             settings: BTreeMap::new(),
         };
+        let mut unsupported = Vec::new();
         for scope in &copied.scopes {
             let settings = Settings::read(&source, target, scope)?;
+            let path = scope_path("config", scope);
+            unsupported.extend(
+                settings
+                    .unsupported
+                    .iter()
+                    .map(|name| plain(&format!("{path}: the setting {name} is not supported"))),
+            );
             writer.settings.insert(scope.clone(), settings);
+        }
+        if !unsupported.is_empty() && !self.skip_unsupported {
+            unsupported.truncate(MAX_REPORTED_CONFLICTS);
+            return Err(format!(
+                "{}\nnothing was imported; to import without these settings, add --skip-unsupported",
+                unsupported.join("\n")
+            ));
         }
         writer.pin_default_context(&source)?;
         if !self.dry_run {
@@ -144,14 +164,10 @@ impl Settings {
         };
         let (mut config, source_mode) = read(source)?;
         let (existing, current_mode) = read(target)?;
+        let mut unsupported = Vec::new();
         config.retain(|name, value| {
             let is_supported = dohle_registry_logic::check_setting(scope, name, value).is_ok();
-            if !is_supported {
-                let path = scope_path("config", scope);
-                print_error(&plain(&format!(
-                    "warning: {path}: the setting {name} is not supported and not copied"
-                )));
-            }
+            unsupported.extend((!is_supported).then(|| name.clone()));
             is_supported
         });
         let differs = config
@@ -164,6 +180,7 @@ impl Settings {
             previous_mode: previous_mode
                 .filter(|mode| mode != IMPORT || ["", GLOBAL_SCOPE].contains(&scope)),
             current_mode,
+            unsupported,
         })
     }
 }

@@ -129,7 +129,7 @@ pub async fn restore(client: &Client, args: RestoreArgs) -> Result<(), Failure> 
         print_statuses(&statuses(client, &request).await?, output);
         return Ok(());
     };
-    configs::warn_of_missing_units(&args.config);
+    configs::check_units(&args.config)?;
     let configs = args.config.iter().map(|config| configs::pair(config));
     let configs = configs.map(|pair| pair.map(|(key, value)| (key.to_owned(), value)));
     let wanted = Wanted {

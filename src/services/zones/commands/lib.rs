@@ -8,12 +8,14 @@ use dohle_explain::Answer;
 use dohle_zones_logic::report::{HEALTHY_SUMMARY, dollars};
 use serde_json::json;
 
-pub fn explain(cluster: &Cluster, output: OutputArgs) -> Result<(), String> {
+/// Returns whether there is a finding.
+pub fn explain(cluster: &Cluster, output: OutputArgs) -> Result<bool, String> {
     let summary =
         cluster.run(async |client| Ok(dohle_zones::findings::summary(client, &|_| true).await?))?;
+    let has_problem = !summary.findings.is_empty();
     if output.json {
         println_line(&json!(summary).to_string());
-        return Ok(());
+        return Ok(has_problem);
     }
     let mut rows = Rows::new(&["purpose", "from", "to", "bytes_per_second", "monthly_cost"]);
     for flow in &summary.flows {
@@ -35,5 +37,5 @@ pub fn explain(cluster: &Cluster, output: OutputArgs) -> Result<(), String> {
         &Answer::of(summary.findings, HEALTHY_SUMMARY.to_owned()),
         output,
     );
-    Ok(())
+    Ok(has_problem)
 }

@@ -1,7 +1,6 @@
 //! `dohle acls`: lists, adds and removes ACLs.
 
 use clap::{Args, Subcommand};
-use dohle_broker::access_syntax::{Mistake, Operations, Pattern, Principal, acl_mistake};
 use dohle_client::Client;
 use dohle_command::admin::acl_bindings::{
     self, ALLOW, DENY, Entry, Filter, LITERAL, MATCH, PREFIXED,
@@ -9,6 +8,7 @@ use dohle_command::admin::acl_bindings::{
 use dohle_command::connect::{Cluster, Failure, fail_if_any};
 use dohle_command::terminal::output::{OutputArgs, Rows};
 use dohle_command::terminal::println_line;
+use dohle_security::access_syntax::{Operations, Pattern, Principal, acl_mistake};
 use dohle_security::{Operation, ResourceType};
 use serde_json::json;
 
@@ -48,11 +48,17 @@ enum Action {
     Allow {
         #[command(flatten)]
         rule: Rule,
+        /// Add the ACL as written, even if it looks like a mistake
+        #[arg(long)]
+        force: bool,
     },
     /// Deny a principal operations on a resource. A deny ACL overrides any allow ACL
     Deny {
         #[command(flatten)]
         rule: Rule,
+        /// Add the ACL as written, even if it looks like a mistake
+        #[arg(long)]
+        force: bool,
     },
     /// Remove the matching allow and deny ACLs
     Remove {
@@ -96,8 +102,8 @@ pub fn run(acls: Acls, cluster: &Cluster) -> Result<(), String> {
             principal,
             output,
         } => cluster.run(async |client| list(client, resource, principal, output).await),
-        Action::Allow { rule } => add(cluster, &rule, ALLOW),
-        Action::Deny { rule } => add(cluster, &rule, DENY),
+        Action::Allow { rule, force } => add(cluster, &rule, ALLOW, force),
+        Action::Deny { rule, force } => add(cluster, &rule, DENY, force),
         Action::Remove { rule } => cluster.run(async |client| remove(client, &rule).await),
     }
 }
@@ -147,7 +153,19 @@ fn shown(kind: i8, name: &str, pattern: i8) -> String {
     }
 }
 
-fn add(cluster: &Cluster, rule: &Rule, permission: i8) -> Result<(), String> {
+fn add(cluster: &Cluster, rule: &Rule, permission: i8, force: bool) -> Result<(), String> {
+    let mistake = acl_mistake(
+        &rule.principal,
+        &rule.operations,
+        &rule.resource,
+        &rule.host,
+    );
+    if let Some(mistake) = mistake.filter(|_| !force) {
+        return Err(format!(
+            "the ACL would not have its apparent effect: {}\nnothing was added; to add the ACL as written, add --force",
+            mistake.reason()
+        ));
+    }
     cluster.run(async |client| {
         let results = acl_bindings::create(client, &rule.bindings(permission)).await?;
         let results = rule.operations.0.iter().zip(results);
@@ -155,17 +173,6 @@ fn add(cluster: &Cluster, rule: &Rule, permission: i8) -> Result<(), String> {
             results.filter_map(|(operation, result)| Some(failure("add", *operation, result?)));
         fail_if_any(&failed.collect::<Vec<_>>())?;
         println_line(&format!("added {}", summary(rule.operations.0.len(), rule)));
-        // Only a warning, because the cluster may be Apache Kafka with another authorizer.
-        if let Some(Mistake::Certain(reason) | Mistake::Likely(reason)) = acl_mistake(
-            &rule.principal,
-            &rule.operations,
-            &rule.resource,
-            &rule.host,
-        ) {
-            dohle_command::terminal::print_error(&format!(
-                "warning: the ACL may have no effect: {reason}"
-            ));
-        }
         Ok(())
     })
 }
@@ -211,7 +218,7 @@ async fn remove(client: &Client, rule: &Rule) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dohle_broker::access_syntax::parse_operation;
+    use dohle_security::access_syntax::parse_operation;
     use dohle_security::authorizer::CLUSTER;
 
     #[test]

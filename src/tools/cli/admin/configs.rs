@@ -1,11 +1,10 @@
 //! `dohle configs`: shows and changes the options of topics, brokers, groups and the cluster at runtime.
 
 use clap::{Args, Subcommand};
-use dohle_base::config::table_options::is_table_option;
 use dohle_base::config::topic_defaults::is_unknown_to_kafka;
-use dohle_client::configs::{BROKER, is_topic_default};
+use dohle_client::configs::is_topic_default;
 use dohle_command::admin::configs::{
-    Resource, SET, alter_explicitly, changes, describe, readable_value,
+    Resource, alter_explicitly, changes, check_units, describe, readable_value,
 };
 use dohle_command::connect::Cluster;
 use dohle_command::terminal::output::{OutputArgs, Rows};
@@ -13,6 +12,8 @@ use dohle_command::terminal::println_line;
 use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
 use dohle_protocol::messages::incremental_alter_configs_request::AlterableConfig;
 use serde_json::{Value, json};
+
+use super::config_checks::{confirm_deletions, reject_unknown_options};
 
 #[derive(Debug, Args)]
 pub struct Configs {
@@ -39,6 +40,9 @@ enum Action {
         /// The options to change. Sizes and durations may have a unit: retention.ms=7d, retention.bytes=10GiB
         #[arg(required = true, value_name = "KEY=VALUE")]
         configs: Vec<String>,
+        /// Apply the change even if it deletes records
+        #[arg(long, short = 'y')]
+        yes: bool,
     },
     /// Reset options to their defaults
     Reset {
@@ -47,6 +51,9 @@ enum Action {
         /// The options to change
         #[arg(required = true, value_name = "KEY")]
         configs: Vec<String>,
+        /// Apply the change even if it deletes records
+        #[arg(long, short = 'y')]
+        yes: bool,
     },
 }
 
@@ -61,11 +68,19 @@ pub fn run(configs: Configs, cluster: &Cluster) -> Result<(), String> {
             rows(&configs, all, output).print(output);
             Ok(())
         }),
-        Action::Set { resource, configs } => {
-            dohle_command::admin::configs::warn_of_missing_units(&configs);
-            change(cluster, &resource, changes(&configs, &[])?)
+        Action::Set {
+            resource,
+            configs,
+            yes,
+        } => {
+            check_units(&configs)?;
+            change(cluster, &resource, changes(&configs, &[])?, yes)
         }
-        Action::Reset { resource, configs } => change(cluster, &resource, changes(&[], &configs)?),
+        Action::Reset {
+            resource,
+            configs,
+            yes,
+        } => change(cluster, &resource, changes(&[], &configs)?, yes),
     }
 }
 
@@ -73,15 +88,11 @@ fn change(
     cluster: &Cluster,
     resource: &Resource,
     changes: Vec<AlterableConfig>,
+    yes: bool,
 ) -> Result<(), String> {
-    for change in &changes {
-        let name = change.name.as_str();
-        // As in Kafka, a broker stores unknown options.
-        if resource.kind == BROKER && change.config_operation == SET && is_table_option(name) {
-            return Err(format!("{name} is a topic option: set it on topic/NAME"));
-        }
-    }
     cluster.run(async |client| {
+        reject_unknown_options(client, resource, &changes).await?;
+        confirm_deletions(client, resource, &changes, yes).await?;
         alter_explicitly(client, resource, changes).await?;
         println_line(&format!("updated the configuration of {resource}"));
         Ok(())

@@ -59,6 +59,9 @@ enum Action {
             requires = "topic"
         )]
         partition: Vec<i32>,
+        /// With a time, also skip the earlier records that have no timestamp, although they may be recent
+        #[arg(long)]
+        skip_missing_timestamps: bool,
         /// Apply the reset. Without this flag, the new offsets are only shown
         #[arg(long, short = 'y')]
         yes: bool,
@@ -86,6 +89,7 @@ pub fn run(groups: Groups, cluster: &Cluster) -> Result<(), String> {
             to,
             topic,
             partition,
+            skip_missing_timestamps,
             yes,
             output,
         } => {
@@ -93,6 +97,7 @@ pub fn run(groups: Groups, cluster: &Cluster) -> Result<(), String> {
                 topics: topic,
                 partitions: partition,
                 to,
+                skips_missing_timestamps: skip_missing_timestamps,
             };
             cluster.run(async |client| reset(client, &group, &what, yes, output).await)
         }
@@ -218,6 +223,7 @@ struct ResetScope {
     topics: Vec<String>,
     partitions: Vec<i32>,
     to: Target,
+    skips_missing_timestamps: bool,
 }
 
 impl ResetScope {
@@ -287,6 +293,11 @@ async fn reset(
         .iter()
         .map(|row| (row.partition.clone(), row.new))
         .collect_map();
+    if !what.skips_missing_timestamps
+        && let Some(cause) = offset_reset::missing_timestamp_warning(client, what.to, &plan).await
+    {
+        return Err(format!("{cause}. To skip them, add --skip-missing-timestamps").into());
+    }
     match reads {
         _ if !yes => {}
         Reads::Partitions => client.commit(name, &wanted).await?,
@@ -295,9 +306,6 @@ async fn reset(
     print_plan(name, &plan, output);
     if let Target::At(Moment::Time(ms)) = what.to {
         print_reset_time(ms);
-    }
-    if let Some(warning) = offset_reset::missing_timestamp_warning(client, what.to, &plan).await {
-        dohle_command::terminal::print_error(&format!("warning: {warning}"));
     }
     if !yes {
         dohle_command::terminal::print_error("dry run; add --yes to apply the new offsets");

@@ -3,7 +3,6 @@
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use dohle_broker::access_syntax::{QUOTA_NAMES, parse_quota_name};
 use dohle_client::config_units::{readable, to_kafka_value};
 use dohle_client::{Client, Refusal, To};
 use dohle_command::admin::quotas::alter_quotas;
@@ -13,6 +12,7 @@ use dohle_command::terminal::output::{OutputArgs, Rows};
 use dohle_command::terminal::println_line;
 use dohle_protocol::messages::DescribeClientQuotasRequest;
 use dohle_protocol::messages::alter_client_quotas_request::OpData;
+use dohle_security::access_syntax::{QUOTA_NAMES, parse_quota_name};
 use serde_json::{Value, json};
 
 #[derive(Debug, Args)]

@@ -1,5 +1,7 @@
 //! `dohle reassign`: starts, lists and cancels partition reassignments.
 
+use std::collections::BTreeMap;
+
 use clap::{Args, Subcommand};
 use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
@@ -8,7 +10,7 @@ use dohle_client::reassignments::{Assignments, alter};
 use dohle_command::admin::reassignments::{moving, spread};
 use dohle_command::connect::{Cluster, Failure, fail_if_any};
 use dohle_command::terminal::output::{OutputArgs, Rows};
-use dohle_command::terminal::{print_warning, println_line};
+use dohle_command::terminal::println_line;
 use dohle_protocol::messages::BrokerId;
 use serde_json::json;
 
@@ -32,7 +34,7 @@ enum Action {
         /// The target broker ids, preferred leader first. The list is rotated by one for each subsequent partition
         #[arg(long, value_name = "ID,ID,…", value_delimiter = ',', required = true)]
         to: Vec<i32>,
-        /// The replication factor [default: the number of brokers in --to]
+        /// The replication factor [default: the number of brokers in --to]. Required to lower it
         #[arg(long, short = 'r', value_name = "COUNT")]
         replicas: Option<usize>,
         /// Move only this partition. May be repeated
@@ -80,11 +82,9 @@ pub fn run(reassign: Reassign, cluster: &Cluster) -> Result<(), String> {
                 ));
             }
             cluster.run(async |client| {
-                let (partitions, before) = partitions(client, &topic, &partition).await?;
-                if replicas.is_none() && count < before {
-                    print_warning(&format!(
-                        "this lowers the replication factor of {topic} from {before} to {count}, because --to lists all replicas. To undo it, run the command again with {before} brokers"
-                    ));
+                let (partitions, factors) = partitions(client, &topic, &partition).await?;
+                if replicas.is_none() {
+                    reject_lower_factor(client, &topic, factors, count).await?;
                 }
                 let places = spread(&partitions, &to, count).into_iter();
                 let places = places.map(|(partition, brokers)| {
@@ -114,22 +114,52 @@ pub fn run(reassign: Reassign, cluster: &Cluster) -> Result<(), String> {
     }
 }
 
-/// The partitions in `named`, or all partitions if it is empty, and the lowest replication factor among them.
+/// The partitions in `named`, or all partitions if it is empty, and the number of replicas of each.
 async fn partitions(
     client: &Client,
     topic: &str,
     named: &[i32],
-) -> Result<(Vec<i32>, usize), Failure> {
+) -> Result<(Vec<i32>, BTreeMap<i32, usize>), Failure> {
     let mut found = client.topic(topic, false).await?.partitions;
     found.retain(|partition| named.is_empty() || named.contains(&partition.partition_index));
     let mut all = Vec::from_iter(found.iter().map(|partition| partition.partition_index));
     all.sort_unstable();
-    let factors = found.iter().map(|partition| partition.replica_nodes.len());
-    let factor = factors.min().unwrap_or(0);
+    let factors = found
+        .iter()
+        .map(|partition| (partition.partition_index, partition.replica_nodes.len()))
+        .collect_map();
     match named.iter().find(|partition| !all.contains(partition)) {
         Some(missing) => Err(format!("{topic} has no partition {missing}").into()),
-        None if named.is_empty() => Ok((all, factor)),
-        None => Ok((named.to_vec(), factor)),
+        None if named.is_empty() => Ok((all, factors)),
+        None => Ok((named.to_vec(), factors)),
+    }
+}
+
+/// `--to` lists all replicas, which is easily mistaken for the brokers to add.
+async fn reject_lower_factor(
+    client: &Client,
+    topic: &str,
+    mut factors: BTreeMap<i32, usize>,
+    count: usize,
+) -> Result<(), Failure> {
+    if factors.values().any(|factor| *factor > count) {
+        // During a reassignment, a partition lists both its old and its new replicas.
+        for moving in moving(client).await? {
+            if let Some(factor) = factors
+                .get_mut(&moving.partition)
+                .filter(|_| moving.topic == topic)
+            {
+                let temporary = moving.adding.len().max(moving.removing.len());
+                *factor = moving.replicas.len().saturating_sub(temporary);
+            }
+        }
+    }
+    match factors.into_values().max().filter(|factor| *factor > count) {
+        None => Ok(()),
+        Some(factor) => Err(format!(
+            "--to lists all replicas, so this would lower the replication factor of {topic} from {factor} to {count}; list {factor} brokers, or add --replicas {count}"
+        )
+        .into()),
     }
 }
 

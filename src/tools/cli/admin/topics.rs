@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use dohle_base::cold::ColdSort;
+use dohle_base::internal_topics;
 use dohle_base::types::{TopicId, TopicPartition};
 use dohle_client::configs::is_topic_default;
 use dohle_client::{Client, FoundOffsets, Refusal, To, When, facts};
@@ -89,6 +90,9 @@ enum Action {
         /// Skip topics that do not exist
         #[arg(long)]
         if_exists: bool,
+        /// Also delete internal topics, which hold group offsets, transactions, schemas or the audit log
+        #[arg(long)]
+        internal: bool,
     },
     /// Delete all records of a topic, and keep the topic and its options
     #[command(visible_alias = "empty")]
@@ -118,6 +122,9 @@ enum Action {
         /// An option to reset to its default. May be repeated
         #[arg(long, value_name = "KEY")]
         reset: Vec<String>,
+        /// Apply the change even if it deletes records
+        #[arg(long, short = 'y')]
+        yes: bool,
     },
 }
 
@@ -137,7 +144,7 @@ pub fn run(topics: Topics, cluster: &Cluster) -> Result<(), String> {
             if_not_exists,
             output,
         } => {
-            configs::warn_of_missing_units(&config);
+            configs::check_units(&config)?;
             let requested = CreatableTopic::default()
                 .with_num_partitions(partitions.unwrap_or(-1))
                 .with_replication_factor(replicas.unwrap_or(-1))
@@ -145,7 +152,18 @@ pub fn run(topics: Topics, cluster: &Cluster) -> Result<(), String> {
             cluster
                 .run(async |client| create(client, &topics, requested, if_not_exists, output).await)
         }
-        Action::Delete { topics, if_exists } => {
+        Action::Delete {
+            topics,
+            if_exists,
+            internal,
+        } => {
+            let protected = topics.iter().find_map(|name| internal_topics::find(name));
+            if let Some(topic) = protected.filter(|_| !internal) {
+                return Err(format!(
+                    "{} is an internal topic, which holds the cluster's own state, so nothing was deleted; to delete it, add --internal",
+                    topic.name
+                ));
+            }
             cluster.run(async |client| delete(client, &topics, if_exists).await)
         }
         Action::Truncate { topic, yes, output } => cluster
@@ -159,15 +177,16 @@ pub fn run(topics: Topics, cluster: &Cluster) -> Result<(), String> {
             partitions,
             config,
             reset,
+            yes,
         } => {
-            configs::warn_of_missing_units(&config);
+            configs::check_units(&config)?;
             let changes = configs::changes(&config, &reset)?;
             if partitions.is_none() && changes.is_empty() {
                 return Err(
                     "nothing to change: specify --partitions, --config or --reset".to_owned(),
                 );
             }
-            cluster.run(async |client| alter(client, &topic, partitions, changes).await)
+            cluster.run(async |client| alter(client, &topic, partitions, changes, yes).await)
         }
     }
 }
@@ -439,6 +458,7 @@ async fn alter(
     topic: &str,
     partitions: Option<i32>,
     changes: Vec<AlterableConfig>,
+    yes: bool,
 ) -> Result<(), Failure> {
     let grow = async |validate_only: bool| -> Result<(), Failure> {
         let Some(count) = partitions else {
@@ -464,7 +484,9 @@ async fn alter(
     if !changes.is_empty() {
         // Validate the partition change first, so that neither change is applied if one is rejected.
         grow(true).await?;
-        configs::alter_explicitly(client, &Resource::topic(topic), changes).await?;
+        let resource = Resource::topic(topic);
+        super::config_checks::confirm_deletions(client, &resource, &changes, yes).await?;
+        configs::alter_explicitly(client, &resource, changes).await?;
     }
     grow(false).await?;
     println_line(&format!("updated topic {topic}"));

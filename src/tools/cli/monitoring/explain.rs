@@ -1,6 +1,8 @@
 //! `dohle explain`: diagnoses problems and prints the cause, the evidence and the next step. The facts are collected over the Kafka
 //! protocol, so it works with any cluster; dohle brokers report additional details.
 
+use std::process::ExitCode;
+
 use clap::{Args, Subcommand};
 use dohle_client::facts::services::{Inquiry, Target};
 use dohle_client::{Client, facts};
@@ -18,6 +20,11 @@ use serde_json::json;
 
 /// The maximum number of unhealthy topics to inspect.
 const TOPICS: usize = 100;
+/// The exit status if there is a problem. 1 means that the diagnosis failed, and 2 is a usage error.
+const PROBLEM_STATUS: u8 = 3;
+
+/// Whether the diagnosis has found a problem.
+type Verdict = Result<bool, String>;
 
 #[derive(Debug, Args)]
 pub struct Explain {
@@ -82,20 +89,24 @@ enum ExplainTarget {
     },
 }
 
-pub fn run(explain: Explain, cluster: &Cluster) -> Result<(), String> {
+pub fn run(explain: Explain, cluster: &Cluster) -> Result<ExitCode, String> {
     let output = OutputArgs { json: explain.json };
     let context = &ExplainContext { cluster, output };
-    match (explain.what, explain.partition) {
+    let verdict = match (explain.what, explain.partition) {
         (Some(_), Some(topic)) => Err(format!(
             "{topic}: specify either a topic or a subcommand, not both"
         )),
         (Some(what), None) => run_one(what, context),
         (None, Some(partition)) => partitions(&partition, context),
         (None, None) => all(context),
-    }
+    };
+    Ok(match verdict? {
+        true => ExitCode::from(PROBLEM_STATUS),
+        false => ExitCode::SUCCESS,
+    })
 }
 
-fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), String> {
+fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Verdict {
     match what {
         ExplainTarget::Group { group } => report(context, async |client| {
             let waits = || {
@@ -158,12 +169,12 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
             if let Some(finding) = facts::legacy_clients(client, None).await {
                 print_error(&plain(&finding.cause));
             }
-            Ok(())
+            Ok(false)
         }),
     }
 }
 
-fn one_broker(id: i32, context: &ExplainContext<'_>) -> Result<(), String> {
+fn one_broker(id: i32, context: &ExplainContext<'_>) -> Verdict {
     report(context, async |client| {
         let found = facts::broker(client, id).await?;
         let damaged = facts::damage_on_brokers(client, std::slice::from_ref(&found)).await;
@@ -185,7 +196,7 @@ fn one_broker(id: i32, context: &ExplainContext<'_>) -> Result<(), String> {
     })
 }
 
-fn disks(context: &ExplainContext<'_>) -> Result<(), String> {
+fn disks(context: &ExplainContext<'_>) -> Verdict {
     report(context, async |client| {
         let ((dirs, topics), failed) = facts::probe_disks(client).await?;
         let tiered = facts::offloading_topics(client, &dirs).await;
@@ -201,7 +212,7 @@ fn disks(context: &ExplainContext<'_>) -> Result<(), String> {
     })
 }
 
-fn memory_use(context: &ExplainContext<'_>) -> Result<(), String> {
+fn memory_use(context: &ExplainContext<'_>) -> Verdict {
     let (reports, findings) = diagnose(context, async |client| {
         Ok(facts::memory(client, &|_, _| true).await?)
     })?;
@@ -223,14 +234,12 @@ fn memory_use(context: &ExplainContext<'_>) -> Result<(), String> {
         println_line(&report.summary());
         println_line(&rows.table());
     }
-    print(
-        &Answer::of(findings, memory::HEALTHY_SUMMARY.to_owned()),
-        context.output,
-    );
-    Ok(())
+    let answer = Answer::of(findings, memory::HEALTHY_SUMMARY.to_owned());
+    print(&answer, context.output);
+    Ok(answer.has_problem())
 }
 
-fn all(context: &ExplainContext<'_>) -> Result<(), String> {
+fn all(context: &ExplainContext<'_>) -> Verdict {
     report(context, whole_cluster)
 }
 
@@ -271,7 +280,7 @@ pub(crate) async fn whole_cluster(client: &Client) -> Result<Answer, Failure> {
     Ok(dohle_explain::legacy_clients::add(answer, legacy))
 }
 
-fn partitions(name: &str, context: &ExplainContext<'_>) -> Result<(), String> {
+fn partitions(name: &str, context: &ExplainContext<'_>) -> Verdict {
     report(context, async |client| {
         let (facts, failed) = facts::probe_partitions(client, name).await?;
         let findings: Vec<Finding> = facts.iter().flat_map(partition::explain).collect();
@@ -307,14 +316,14 @@ async fn behind_quorum(client: &Client, findings: Vec<Finding>, all_clear: Strin
 fn report(
     context: &ExplainContext<'_>,
     explain: impl AsyncFnOnce(&Client) -> Result<Answer, Failure>,
-) -> Result<(), String> {
+) -> Verdict {
     let answer = diagnose(context, async |client| {
         let mut answer = explain(client).await?;
         facts::check_slow_settings(client, &mut answer.findings).await;
         Ok(answer)
     })?;
     print(&answer, context.output);
-    Ok(())
+    Ok(answer.has_problem())
 }
 
 /// Runs the command, and warns about what it could not check.
@@ -341,7 +350,7 @@ async fn clients(client: &Client) -> Result<Vec<ClientActivity>, Failure> {
     })
 }
 
-fn one_client(name: &str, context: &ExplainContext<'_>) -> Result<(), String> {
+fn one_client(name: &str, context: &ExplainContext<'_>) -> Verdict {
     diagnose(context, async |client| {
         let mut found = clients(client).await?;
         found.retain(|activity| activity.client_id == name);
@@ -352,7 +361,7 @@ fn one_client(name: &str, context: &ExplainContext<'_>) -> Result<(), String> {
         if !context.output.json && !found.is_empty() {
             rows(&found).print(context.output);
         }
-        Ok(())
+        Ok(answer.has_problem())
     })
 }
 

@@ -15,9 +15,7 @@ use dohle_client::{Client, Fetched, Outcome, each_marked_record};
 use dohle_command::connect::{Cluster, Failure};
 use dohle_command::consumer::{Consumer, Dialect, Subscription};
 use dohle_command::terminal::progress::{Progress, records};
-use dohle_command::terminal::{
-    DataOutput, Notation, note_lost_output, print_error, wait_until_read,
-};
+use dohle_command::terminal::{DataOutput, Notation, note_lost_output, wait_until_read};
 use dohle_host::task::spawn_blocking;
 use dohle_registry_commands::record_schemas::Decoding;
 use tokio::time::{sleep, timeout};
@@ -59,12 +57,6 @@ pub fn run(consume: Consume, cluster: &Cluster) -> Result<(), String> {
         };
         let mut renderer = Renderer::new(&consume, &plan, cluster);
         let printed = session.print(client, &mut renderer).await;
-        if renderer.aborted > 0 && !matches!(plan.style, Style::Table | Style::Json) {
-            print_error(&format!(
-                "the output includes records of aborted transactions ({}); add --committed to omit them",
-                renderer.aborted
-            ));
-        }
         let closed = tokio::select! {
             closed = session.consumer.close() => closed.map_err(Failure::from),
             () = interrupted(&mut session.signals) => {
@@ -201,8 +193,6 @@ struct Renderer<'a> {
     remaining: u64,
     /// How many more records are printed one per chunk.
     single_records: u64,
-    /// The number of aborted records in the output.
-    aborted: u64,
 }
 
 impl<'a> Renderer<'a> {
@@ -217,7 +207,6 @@ impl<'a> Renderer<'a> {
             decoding: Decoding::new(&options.registry, cluster, needs_json && !options.no_decode),
             remaining: options.limit.unwrap_or(u64::MAX),
             single_records: plan.group.as_ref().map_or(0, |_| SINGLE_RECORDS),
-            aborted: 0,
         }
     }
 
@@ -251,7 +240,6 @@ impl<'a> Renderer<'a> {
                         next: record.offset.0 + 1,
                     });
                 }
-                self.aborted += u64::from(is_aborted);
                 self.remaining -= 1;
                 match self.remaining {
                     0 => ControlFlow::Break(()),

@@ -57,14 +57,12 @@ pub struct Produce {
     /// With --json, give each record the current time instead of its `timestamp` field, so that retention counts from now
     #[arg(long, requires = "json")]
     current_time: bool,
-    /// The hash that maps keys to partitions: murmur2 (Java), crc32 (librdkafka) or fnv1a (sarama)
-    #[arg(
-        long,
-        value_name = "NAME",
-        default_value = "murmur2",
-        conflicts_with = "partition"
-    )]
-    partitioner: Partitioner,
+    /// With --json, also write timestamps that seem to be in seconds, or that retention would soon delete
+    #[arg(long, requires = "json", conflicts_with = "current_time")]
+    keep_timestamps: bool,
+    /// The hash that maps keys to partitions: murmur2 (Java), crc32 (librdkafka) or fnv1a (sarama) [default: murmur2, if it fits the keys of a compacted topic]
+    #[arg(long, value_name = "NAME", conflicts_with = "partition")]
+    partitioner: Option<Partitioner>,
     /// The replicas that must acknowledge a write
     #[arg(long, value_enum, default_value = "all")]
     acks: AcksArg,
@@ -101,10 +99,10 @@ fn parse_header(text: &str) -> Result<(String, String), String> {
 
 pub fn run(produce: Produce, cluster: &Cluster) -> Result<(), String> {
     // Reject a malformed argument before any record is written or the topic is created.
-    produce.check_values(&Encoding::default())?;
+    produce.check_values(&Encoding::default(), None)?;
     cluster.run(async |client| {
         let encoding = produce.encoding.load(cluster, client).await?;
-        produce.check_values(&encoding)?;
+        produce.check_values(&encoding, None)?;
         write(client, &produce, &encoding).await
     })
 }
@@ -136,11 +134,19 @@ impl Produce {
         }
     }
 
-    fn check_values(&self, encoding: &Encoding) -> Result<(), String> {
+    fn check_values(
+        &self,
+        encoding: &Encoding,
+        checks: Option<&TopicChecks<'_>>,
+    ) -> Result<(), String> {
         for (number, value) in (1..).zip(&self.values) {
             let cause = match self.parse(number, value.as_bytes(), encoding) {
                 Ok(None) if !self.json => "the value is empty; expected JSON".to_owned(),
-                Ok(_) => continue,
+                Ok(None) => continue,
+                Ok(Some(record)) => match checks.map(|checks| checks.check(&record)) {
+                    Some(Err(cause)) => cause,
+                    _ => continue,
+                },
                 Err(cause) => cause,
             };
             return Err(format!("record {number}: {cause}\nno records were written"));
@@ -148,7 +154,7 @@ impl Produce {
         Ok(())
     }
 
-    /// Returns `None` for a blank line, unless that line is a valid record.
+    /// Returns `None` for a record of an aborted transaction, and for a blank line that is not a valid record.
     fn parse(
         &self,
         number: u64,
@@ -170,7 +176,11 @@ impl Produce {
         if input::is_blank(line) && (is_json || separator.is_some_and(lacks_separator)) {
             return Ok(None);
         }
-        encoding.apply(self.record(line)?).map(Some)
+        match self.record(line) {
+            Ok(record) => encoding.apply(record).map(Some),
+            Err(_) if self.json && record_json::is_aborted(line) => Ok(None),
+            Err(cause) => Err(cause),
+        }
     }
 
     fn record(&self, line: &[u8]) -> Result<OwnedRecord, String> {
@@ -256,62 +266,71 @@ impl Summary {
     }
 }
 
-fn placement_warning(
-    placement: &KeyPlacement,
-    topic: &str,
-    record: &OwnedRecord,
-) -> Option<String> {
-    let (Some(key), None) = (&record.key, record.partition) else {
-        return None;
-    };
-    let warning = placement.warning_for(topic, key, record.value.is_none())?;
-    Some(match placement.detected_for(key) {
-        Some(other) => format!(
-            "warning: {warning}. Write the records again with --partitioner {}",
-            other.name()
-        ),
-        None => format!(
-            "warning: {warning}. Find the key's partition with `dohle consume`, and use --partition or --keep-partitions"
-        ),
-    })
+/// The facts that show whether a record would miss its key or expire at once. A check is `None` if an option has overridden it.
+struct TopicChecks<'a> {
+    topic: &'a str,
+    placement: Option<KeyPlacement>,
+    retention: Option<Retention>,
+}
+
+impl<'a> TopicChecks<'a> {
+    async fn of(client: &Client, produce: &'a Produce) -> Self {
+        let topic = produce.topic.as_str();
+        let has_keys = produce.json || produce.key.is_some() || produce.separator.is_some();
+        let is_placed = produce.partition.is_some() || produce.partitioner.is_some();
+        let placement = match has_keys && !is_placed {
+            true => Some(KeyPlacement::check(client, topic, Partitioner::default()).await),
+            false => None,
+        };
+        let retention = match produce.json && !produce.current_time && !produce.keep_timestamps {
+            true => Some(Retention::of(client, topic).await),
+            false => None,
+        };
+        Self {
+            topic,
+            placement,
+            retention,
+        }
+    }
+
+    fn check(&self, record: &OwnedRecord) -> Result<(), String> {
+        if let (Some(placement), Some(key), None) = (&self.placement, &record.key, record.partition)
+            && let Some(cause) = placement.warning_for(self.topic, key, record.value.is_none())
+        {
+            return Err(match placement.detected_for(key) {
+                Some(other) => format!("{cause}. Add --partitioner {}", other.name()),
+                None => format!(
+                    "{cause}. Choose the partition with --partition or --keep-partitions, or the hash with --partitioner"
+                ),
+            });
+        }
+        if let (Some(retention), Some(timestamp)) = (self.retention, record.timestamp)
+            && let Some(cause) = retention.warning(self.topic, timestamp, before_now(0))
+        {
+            return Err(format!(
+                "{cause}. Add --current-time to replace the timestamps, or --keep-timestamps to write them anyway"
+            ));
+        }
+        Ok(())
+    }
 }
 
 async fn write(client: &Client, produce: &Produce, encoding: &Encoding) -> Result<(), Failure> {
     let mut producer = Producer::new(client, &produce.topic, produce.options())
         .await?
-        .with_partitioner(produce.partitioner)
+        .with_partitioner(produce.partitioner.unwrap_or_default())
         .on_slow_retry(waits);
     let mut summary = Summary::default();
-    let has_keys = produce.json || produce.key.is_some() || produce.separator.is_some();
-    let placement = match has_keys && produce.partition.is_none() {
-        true => KeyPlacement::check(client, &produce.topic, produce.partitioner).await,
-        false => KeyPlacement::default(),
-    };
-    let retention = match produce.json && !produce.current_time {
-        true => Some(Retention::of(client, &produce.topic).await),
-        false => None,
-    };
-    // Cleared by the first warning.
-    let retention = Cell::new(retention);
-    let has_warned = Cell::new(false);
+    let checks = TopicChecks::of(client, produce).await;
+    produce.check_values(encoding, Some(&checks))?;
+    let aborted = Cell::new(0_u64);
     let parse = |number, line: &[u8]| {
-        let parsed = produce.parse(number, line, encoding);
-        if let (false, Ok(Some(record))) = (has_warned.get(), &parsed)
-            && let Some(warning) = placement_warning(&placement, &produce.topic, record)
-        {
-            has_warned.set(true);
-            print_error(&warning);
+        let parsed = produce.parse(number, line, encoding)?;
+        match &parsed {
+            Some(record) => checks.check(record)?,
+            None => aborted.set(aborted.get() + u64::from(record_json::is_aborted(line))),
         }
-        if let (Some(unwarned), Ok(Some(record))) = (retention.get(), &parsed)
-            && let Some(timestamp) = record.timestamp
-            && let Some(warning) = unwarned.warning(&produce.topic, timestamp, before_now(0))
-        {
-            retention.set(None);
-            print_error(&format!(
-                "warning: {warning}. To use the current time instead, write the records with --current-time"
-            ));
-        }
-        parsed
+        Ok(parsed)
     };
     let mut progress = Progress::start();
     let is_typed = io::stdin().is_terminal();
@@ -331,6 +350,12 @@ async fn write(client: &Client, produce: &Produce, encoding: &Encoding) -> Resul
     .await;
     drop(progress);
     summary.print(&produce.topic);
+    if aborted.get() > 0 {
+        print_error(&format!(
+            "skipped records of aborted transactions: {}. To write them, remove the field transaction",
+            aborted.get()
+        ));
+    }
     let unit = match produce.values.is_empty() {
         true => "line",
         false => "record",

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use dohle_client::config_units::{readable, to_kafka_value};
+use dohle_client::config_units::{readable, to_checked_value, to_kafka_value};
 use dohle_client::configs::{BROKER, GROUP, TOPIC, discarding_default, is_topic_default};
 use dohle_client::{Client, ClientError, To};
 use dohle_protocol::messages::StrBytes;
@@ -91,18 +91,10 @@ pub fn pair(config: &str) -> Result<(&str, String), String> {
     Ok((key.trim(), to_kafka_value(key.trim(), value)?))
 }
 
-/// Warns about a retention such as `30`, which deletes the records at once. Its user probably meant days.
-pub fn warn_of_missing_units(configs: &[String]) {
-    for (key, value) in configs.iter().filter_map(|config| config.split_once('=')) {
-        let (key, value) = (key.trim(), value.trim());
-        if key.ends_with("retention.ms")
-            && value.parse::<u16>().is_ok_and(|ms| (1..1000).contains(&ms))
-        {
-            crate::terminal::print_warning(&format!(
-                "{key}={value} means {value} milliseconds, so the brokers may permanently delete records at once; for days, write {value}d"
-            ));
-        }
-    }
+/// Rejects a retention that seems to lack its unit. Kafka's tools and `rpk` take such a number literally.
+pub fn check_units(configs: &[String]) -> Result<(), String> {
+    let mut pairs = configs.iter().filter_map(|config| config.split_once('='));
+    pairs.try_for_each(|(key, value)| to_checked_value(key.trim(), value).map(drop))
 }
 
 pub fn changes(set: &[String], reset: &[String]) -> Result<Vec<AlterableConfig>, String> {
@@ -210,12 +202,30 @@ pub async fn alter(
     resource: &Resource,
     changes: Vec<AlterableConfig>,
 ) -> Result<(), ClientError> {
+    send(client, resource, changes, false).await
+}
+
+/// Fails if the brokers would reject the changes.
+pub async fn validate(
+    client: &Client,
+    resource: &Resource,
+    changes: Vec<AlterableConfig>,
+) -> Result<(), ClientError> {
+    send(client, resource, changes, true).await
+}
+
+async fn send(
+    client: &Client,
+    resource: &Resource,
+    changes: Vec<AlterableConfig>,
+    validate_only: bool,
+) -> Result<(), ClientError> {
     let to = match resource.kind == BROKER && client.is_connected_to_controller().await? {
         true => To::Controller,
         false => resource.to(To::Controller),
     };
     let refused = client
-        .alter_configs(to, (resource.kind, &resource.name), changes, false)
+        .alter_configs(to, (resource.kind, &resource.name), changes, validate_only)
         .await?;
     refused.map_or(Ok(()), |refusal| Err(refusal.about(resource)))
 }

@@ -89,7 +89,7 @@ pub const PROCEDURES: &[Procedure] = &[
         name: "alter-topic",
         manual: ("everyday-tasks.md", &["Raise retention", "Add partitions"]),
         steps: &[
-            on(1, Run("dohle topics alter plain -c retention.ms=60d")),
+            on(1, Run("dohle topics alter plain -c retention.ms=60d --yes")),
             on(1, Run("dohle topics alter plain -p {more-partitions}")),
         ],
         ..THREE_NODES

@@ -87,12 +87,6 @@ fn layouts_do_not_change_the_meaning() {
                 .unwrap()
                 .contains("own line")
         );
-        assert!(
-            properties(format!("{a}\ndeclared.{option}={b}"))
-                .unwrap()
-                .1
-                .contains("more than once")
-        );
     }
 }
 
@@ -108,6 +102,9 @@ fn lists_that_would_delete_users_or_leave_access_open_are_rejected() {
         ("users=a=hush\tb=hush", "must have the form"),
         ("users=a=hush\\nb=hush", "not a line break"),
         ("users=KAFKA_DECLARED_USERS=a=hush", "option's name"),
+        ("acls=deny User:a* read topic/t", "literal name"),
+        ("acls=deny User:a read group/g,h", "one entry per name"),
+        ("acls=deny User:a read cluster", "no such operation"),
         ("acls=deny user:a read topic/t", "capital letter"),
         ("acls=deny User:a,User:b read topic/t", "one principal"),
         ("acls=deny User:a read topic/t,u", "no topic"),
@@ -133,9 +130,9 @@ fn only_unusual_entries_cause_a_warning() {
         ("users=a=hush|b=hush", "another user"),
         ("users=[\"a=hush,b=hush\"]", "ends the password"),
         ("acls=allow user:a read topic/t", "capital letter"),
-        ("acls=deny User:a* read topic/t", "literal name"),
-        ("acls=deny User:a read group/g,h", "one entry per name"),
-        ("acls=deny User:a read cluster", "no such operation"),
+        ("acls=allow User:a* read topic/t", "literal name"),
+        ("acls=allow User:a read group/g,h", "one entry per name"),
+        ("acls=allow User:a read cluster", "no such operation"),
         ("acls=deny Group:a read topic/t", "groups.claim.name"),
         ("users=o\u{308}=hush", "combining accent"),
         ("quotas=user=* produce=1", "write default"),
@@ -169,7 +166,7 @@ fn a_misspelled_certificate_subject_or_host_is_reported() {
         ("User:/O=b/CN=a", "*", true),
         ("User:cn=a,o=b", "*", true),
     ] {
-        let mistake = crate::access_syntax::acl_mistake(
+        let mistake = dohle_security::access_syntax::acl_mistake(
             &principal.parse().unwrap(),
             &"all".parse().unwrap(),
             &"topic/t".parse().unwrap(),

@@ -13,7 +13,7 @@ use super::Restores;
 use super::api::{self, Preview, Refusal, Reply, Request, Restorable, Status, Wanted};
 use super::form_terms::in_form_terms;
 use crate::TieredStorage;
-use dohle_client::config_units::to_kafka_value;
+use dohle_client::config_units::to_checked_value;
 use dohle_client::log_position::show;
 use dohle_explain::bytes;
 use dohle_net::http_caller::Caller;
@@ -221,7 +221,7 @@ fn wanted(fields: &Fields) -> Result<Wanted, PageError> {
         let pair = config.split_once('=');
         let (key, value) =
             pair.ok_or_else(|| PageError::BadRequest(format!("{config}: expected KEY=VALUE")))?;
-        let value = to_kafka_value(key, value).map_err(PageError::BadRequest)?;
+        let value = to_checked_value(key, value).map_err(PageError::BadRequest)?;
         wanted.configs.insert(key.to_owned(), value);
     }
     Ok(wanted)

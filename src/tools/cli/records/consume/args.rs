@@ -54,7 +54,7 @@ pub struct Consume {
     /// Show only records that have this header. With =REGEX, the header's value must contain a match
     #[arg(long, short = 'H', value_name = "NAME[=REGEX]", value_parser = parse_header)]
     pub header: Vec<HeaderFilter>,
-    /// Omit records of open and aborted transactions (read_committed). The default with --format and --group
+    /// Omit records of open and aborted transactions (read_committed). The default with --raw, --format and --group
     #[arg(long)]
     committed: bool,
     /// Include records of open and aborted transactions (read_uncommitted). Tables and JSON mark them
@@ -163,7 +163,9 @@ impl Consume {
         let style = self.style(&formats)?;
         let (from, to) = self.bounds()?;
         let follows = self.follow && !self.exit_at_end;
-        let defaults_to_committed = self.group.is_some() || matches!(style, Style::Template(_));
+        // Only tables and JSON can mark uncommitted records.
+        let defaults_to_committed =
+            self.group.is_some() || !matches!(style, Style::Table | Style::Json);
         Ok(Plan {
             topics,
             range: Range {
@@ -235,6 +237,7 @@ pub mod tests {
             ("t -o s@1 -o e@2 -f", Time(1), Some(Time(2)), false),
             ("-C -q -t t -o beginning -f %s", Start, None, true),
             ("-f %s t -e --aborted", Start, Some(End), false),
+            ("t --raw", Start, Some(End), true),
             ("t -g g -o stored", Start, Some(End), true),
         ];
         for (line, from, to, committed) in table {

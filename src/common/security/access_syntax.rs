@@ -1,11 +1,11 @@
-//! The notation of ACLs and quotas, shared by the `declared.*` options and the command line.
+//! The notation of ACLs and quotas, shared by the `declared.*` options, the command line and the console.
 
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use dohle_security::acl::{WILDCARD, is_host};
-use dohle_security::authorizer::CLUSTER;
-use dohle_security::{Operation, ResourceType};
+use crate::acl::{WILDCARD, is_host};
+use crate::authorizer::CLUSTER;
+use crate::{Operation, ResourceType};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Principal(pub String);
@@ -104,8 +104,16 @@ pub enum Mistake {
     Likely(&'static str),
 }
 
+impl Mistake {
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::Certain(reason) | Self::Likely(reason) => reason,
+        }
+    }
+}
+
 /// Characters that editors and web pages add to text without showing them.
-pub(crate) fn is_invisible(c: char) -> bool {
+pub fn is_invisible(c: char) -> bool {
     c.is_control()
         || (c.is_whitespace() && c != ' ')
         || matches!(
@@ -114,10 +122,10 @@ pub(crate) fn is_invisible(c: char) -> bool {
         )
 }
 
-pub(crate) const QUOTES: [char; 8] = ['"', '\'', '`', '“', '”', '„', '‘', '’'];
+pub const QUOTES: [char; 8] = ['"', '\'', '`', '“', '”', '„', '‘', '’'];
 
 /// Explains why a name is probably not meant literally.
-pub(crate) fn unusual_name(name: &str) -> Option<&'static str> {
+pub fn unusual_name(name: &str) -> Option<&'static str> {
     // The subject of a certificate has commas between its attributes.
     let is_list = name.contains(',') && !name.contains('=');
     if is_list || (name.contains('|') && name.starts_with('(')) {
