@@ -137,13 +137,13 @@ fn a_broker_without_the_others_retention_keeps_their_records() {
     );
     await_log(&second, "broker is suspect");
 
-    first.run("reassign move orders --to 2", "");
+    first.run("reassign move orders --to 2 --replicas 1", "");
     await_output(&first, "topics describe orders --json", r#""leader":2"#);
     second.run(
         "topics create expiring --config retention.ms=1ms",
         "created",
     );
-    second.run("reassign move expiring --to 2", "");
+    second.run("reassign move expiring --to 2 --replicas 1", "");
     await_output(&second, "topics describe expiring --json", r#""leader":2"#);
     second.run("produce expiring gone", "");
     await_output(&second, "topics describe expiring --json", r#""start":1"#);
@@ -207,7 +207,7 @@ fn a_leader_that_its_followers_cannot_reach_hands_over() {
     );
     let third = BrokerProcess::start(&format!("{common} node.id=3 {listeners}"));
     first.run("topics create orders", "created");
-    first.run("reassign move orders --to 3", "");
+    first.run("reassign move orders --to 3 --replicas 1", "");
     await_output(&first, "topics describe orders --json", r#""leader":3"#);
     first.run("reassign move orders --to 3,1,2", "");
     first.wait_for("/balance", r#""moving":0"#);

@@ -257,7 +257,10 @@ fn write_dated(asker: &Asker, topic: &str, ages: &[i64]) -> Result<()> {
     ))?;
     let lines: Result<String> = ages.iter().map(|age| dated("v", age * DAY_MS)).collect();
     asker
-        .types_with(&format!("produce {topic} --json"), &lines?)
+        .types_with(
+            &format!("produce {topic} --json --keep-timestamps"),
+            &lines?,
+        )
         .map(drop)
 }
 

@@ -99,7 +99,7 @@ fn held(_shared: &str) -> Result<()> {
     broker.launch()?;
     let options = [
         "cleanup.policy=delete",
-        "retention.bytes=1",
+        "retention.bytes=1B",
         "cleanup.policy=compact",
         "remote.storage.enable=true",
     ];

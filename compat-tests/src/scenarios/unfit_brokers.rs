@@ -304,7 +304,9 @@ fn planned_handovers() -> Result<()> {
         // The first reassignment removes a leader at once. The second removes one after broker 1 has caught up.
         for brokers in [[2, 3], [1, 3]] {
             let [first, second] = brokers;
-            asker.types(&format!("reassign move {TOPIC} --to {first},{second}"))?;
+            asker.types(&format!(
+                "reassign move {TOPIC} --to {first},{second} --replicas 2"
+            ))?;
             wait_for(&cluster, 2, "the reassignment is complete", |all| {
                 let mut isrs = all.iter().map(|(_, isr)| isr);
                 isrs.all(|isr| isr.len() == 2 && brokers.iter().all(|id| isr.contains(id)))
