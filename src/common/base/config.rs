@@ -76,4 +76,4 @@ pub use value::{
     CleanupPolicy, CompressionType, ConfigType, LegacyVersions, LogFormat, MigrationPolicy,
     RebalanceMode, ReplicaSelector, ThrottledReplicas, TimestampType, TopicPattern, Unit,
 };
-pub use value_warnings::{Warning, WarningKind, has_groups_claim, typed_warnings, warnings};
+pub use value_warnings::{has_groups_claim, warnings};

@@ -324,14 +324,8 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
             println_line("object store: a test object was written, read, listed and deleted");
         }
     }
-    let mut notation = config::typed_warnings(&config);
-    notation.retain(|warning| warning.kind == config::WarningKind::Notation);
     for warning in &found.warnings {
-        // Scripts expect only the kinds of warning that earlier releases had on standard output.
-        match notation.iter().any(|known| known.text == *warning) {
-            true => terminal::print_warning(warning),
-            false => println_line(&format!("warning: {warning}")),
-        }
+        terminal::print_warning(warning);
     }
     if let Some(warning) = broker::login_warning(&config) {
         terminal::print_warning(&warning);

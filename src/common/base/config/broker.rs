@@ -50,7 +50,7 @@ pub struct BrokerConfig {
     /// The listeners' security options whose values were read from a file that a variable names.
     pub(super) value_files: Vec<(String, PathBuf)>,
     /// Warnings about the translation of the options, which the resulting values do not show.
-    pub(super) load_warnings: Vec<super::Warning>,
+    pub(super) load_warnings: Vec<String>,
     /// Whether `ensemble.secret` is the password of a Kafka controller listener.
     pub has_derived_secret: bool,
     /// The mistakes that only the values as written show.

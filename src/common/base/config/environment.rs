@@ -13,8 +13,8 @@ use super::listener::Listener;
 use super::settings::{Setting, Settings};
 use super::value::OptionValue as _;
 use super::{
-    BrokerConfig, ClientAuth, Origin, Warning, WarningKind, broker, escapes, guarded_variables,
-    image_users, jaas_file, kafka_only, security,
+    BrokerConfig, ClientAuth, Origin, broker, escapes, guarded_variables, image_users, jaas_file,
+    kafka_only, security,
 };
 use crate::cold::ColdSort;
 
@@ -262,7 +262,7 @@ pub(super) fn drop_unverifiable_requests(config: &mut BrokerConfig, defaulted: &
             let text = format!(
                 "{source}: a KAFKA_TLS_* variable requests client certificates, but listener {listener} has no trust store, and requests none"
             );
-            config.load_warnings.push(Warning::from(text));
+            config.load_warnings.push(text);
         }
     }
 }
@@ -400,14 +400,12 @@ impl FromEnvironment {
     }
 
     /// The warnings about variables that the command line has not overridden.
-    pub(super) fn warnings_in_effect(&self, settings: &Settings) -> Vec<Warning> {
+    pub(super) fn warnings_in_effect(&self, settings: &Settings) -> Vec<String> {
         let applies =
             |name: &str| settings.get(name).map(|set| set.origin) == Some(Origin::Environment);
         let warnings = self.warnings.iter().filter(|(name, _)| applies(name));
         warnings
-            .map(|(name, warning)| {
-                Warning::new(WarningKind::Notation, format!("{name}: {warning}"))
-            })
+            .map(|(name, warning)| format!("{name}: {warning}"))
             .collect()
     }
 

@@ -416,7 +416,7 @@ mod tests {
             let applied = config.for_listener("EXTERNAL", None).ssl_client_auth;
             assert_eq!(applied, expected, "{variables}");
             let mut warnings = config.load_warnings.iter();
-            let warns = warnings.any(|warning| warning.text.contains("no trust store"));
+            let warns = warnings.any(|warning| warning.contains("no trust store"));
             assert_eq!(warns, expected == ClientAuth::None, "{variables}");
         }
     }

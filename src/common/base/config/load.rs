@@ -13,7 +13,6 @@ use super::stray_secrets;
 use super::text::{self, Unmarked};
 use super::toml_file::{self, TomlError};
 use super::value::items;
-use super::value_warnings::Warning;
 use super::{
     BrokerConfig, Origin, access_lists, environment, kafka_roles, listener_rules, mistakes,
     properties, providers, security,
@@ -130,7 +129,7 @@ pub fn examine(
     }
     let has_own_secret = settings.text("ensemble.secret").is_some();
     match kafka_roles::translate(&mut settings) {
-        Ok(warning) => config.load_warnings.extend(warning.map(Warning::from)),
+        Ok(warning) => config.load_warnings.extend(warning),
         Err((key, reason)) => {
             let key = key.to_owned();
             faults.push(ConfigError::Option { key, reason });

@@ -2,46 +2,12 @@
 
 use super::BrokerConfig;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WarningKind {
-    /// A value is valid, but probably not the intended one.
-    Value,
-    /// A value's escapes, line breaks or unit can be read in two ways.
-    Notation,
-}
-
-/// The text starts with the option's name, and contains no secret.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Warning {
-    pub kind: WarningKind,
-    pub text: String,
-}
-
-impl Warning {
-    pub(super) fn new(kind: WarningKind, text: String) -> Self {
-        Self { kind, text }
-    }
-}
-
-impl From<String> for Warning {
-    fn from(text: String) -> Self {
-        Self::new(WarningKind::Value, text)
-    }
-}
-
-/// The texts of `typed_warnings`.
+/// Each text starts with the option's name, and contains no secret.
 pub fn warnings(config: &BrokerConfig) -> Vec<String> {
-    let warnings = typed_warnings(config).into_iter();
-    warnings.map(|warning| warning.text).collect()
-}
-
-/// One warning per suspicious value.
-pub fn typed_warnings(config: &BrokerConfig) -> Vec<Warning> {
-    let others = even_voters(config)
-        .into_iter()
-        .chain(super::topic_policy::default_violation(config));
-    let warnings = config.load_warnings.iter().cloned();
-    warnings.chain(others.map(Warning::from)).collect()
+    let mut warnings = config.load_warnings.clone();
+    warnings.extend(even_voters(config));
+    warnings.extend(super::topic_policy::default_violation(config));
+    warnings
 }
 
 fn even_voters(config: &BrokerConfig) -> Option<String> {
