@@ -29,7 +29,7 @@ install -D -m 755 "$binary" "$root/usr/bin/dohle"
 "${tool_prefix}strip" --strip-debug "$root/usr/bin/dohle"
 install -D -m 644 packages/dohle.toml "$root/etc/dohle/dohle.toml"
 install -D -m 644 packages/dohle.service "$root/usr/lib/systemd/system/dohle.service"
-install -D -m 644 -t "$root/usr/share/doc/dohle" README.md SECURITY.md LICENSE packages/debian/copyright config/dohle.reference.toml config/metrics.md
+install -D -m 644 -t "$root/usr/share/doc/dohle" README.md CHANGELOG.md SECURITY.md LICENSE packages/debian/copyright config/dohle.reference.toml config/metrics.md
 # The manual links to these references and examples, and to the READMEs of the crates.
 mapfile -t readmes < <(find src -name README.md)
 find docs config/*.{md,toml,yml,json} config/{compose,kubernetes}/*.yaml config/helm/{README.md,dohle/values.yaml} conformance/{DIFFERENCES,MATRIX}.md \

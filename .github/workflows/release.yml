@@ -98,6 +98,6 @@ jobs:
           IMAGE: ${{ vars.IMAGE }}
         run: |
           version=${GITHUB_REF_NAME#v}
-          options=(--verify-tag --title "dohle $version" --notes "The container image is \`$IMAGE:$version\`. Before you upgrade, read docs/upgrading.md.")
+          options=(--verify-tag --title "dohle $version" --notes "The container image is \`$IMAGE:$version\`. Before you upgrade, read CHANGELOG.md.")
           [[ $version != *-* ]] || options+=(--prerelease)
           gh release create "$GITHUB_REF_NAME" "${options[@]}" ./*

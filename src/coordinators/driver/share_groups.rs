@@ -198,12 +198,13 @@ impl ShareContext {
         // Use state epoch 0. Group epochs are higher, so this request cannot replace state that the group coordinator has initialized meanwhile.
         let initialize = StateOperation::Initialize {
             state_epoch: 0,
-            start_offset: -1,
+            // `share.auto.offset.reset` could skip records that the group has not received.
+            start_offset: 0,
         };
         if self.share_state(key, initialize).await.is_ok() {
             dohle_base::warn!(
                 share_partition = key.to_text(),
-                "the state of a share partition is missing; the group continues at its share.auto.offset.reset"
+                "the state of a share partition is missing; the group continues at the start of the partition"
             );
         }
         true

@@ -447,7 +447,8 @@ impl Partition {
                     dohle_base::warn!(partition = %self, folder = %folder.display(), "saved a copy of the committed records before truncating them");
                 }
                 Err(error) => {
-                    dohle_base::warn!(partition = %self, %error, "failed to save a copy of the committed records before truncating them")
+                    dohle_base::warn!(partition = %self, %error, "cannot save a copy of the committed records; keeping them, and retrying");
+                    return Err(FollowError::Stale);
                 }
             }
         }
