@@ -679,3 +679,17 @@ async fn a_group_whose_state_was_not_restored_gets_records_again() {
     assert_eq!(deleted.await, Ok(Answer::Done));
     assert_eq!(queue.member().fetch(LONG).await, [(0, 3, 1)]);
 }
+
+#[tokio::test]
+async fn group_that_has_lost_its_state_skips_no_record() {
+    let queue = Queue::start(&[("share.auto.offset.reset", "latest")]).await;
+    queue.join().await;
+    queue.write(&[1, 1]).await;
+    let node = &queue.broker.node;
+    node.share_state(&queue.key, StateOperation::Delete)
+        .await
+        .unwrap();
+    let mut member = queue.member();
+    let acquired = until_some("records", async || member.fetch(Duration::ZERO).await.pop()).await;
+    assert_eq!(acquired, (0, 1, 1));
+}

@@ -34,7 +34,14 @@ pub fn partition(options: &[(&str, &str)]) -> Arc<Partition> {
 }
 
 pub(crate) fn partition_of(name: &str, options: &[(&str, &str)]) -> Arc<Partition> {
-    let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+    partition_on(Arc::new(MemStorage::default()), name, options)
+}
+
+pub(crate) fn partition_on(
+    storage: Arc<dyn Storage>,
+    name: &str,
+    options: &[(&str, &str)],
+) -> Arc<Partition> {
     let overrides: ConfigOverrides = options
         .iter()
         .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))

@@ -81,6 +81,35 @@ fn unflushed_records_are_never_acknowledged() {
 }
 
 #[test]
+fn committed_records_are_truncated_only_after_they_were_copied() {
+    use dohle_base::disk::fault::{ENOSPC, FaultyStorage, Op};
+    let storage = Arc::new(FaultyStorage::new(Arc::new(
+        dohle_base::disk::MemStorage::default(),
+    )));
+    let follower = crate::tests::read_committed::partition_on(storage.clone(), "t", &[]);
+    let epoch = LeaderEpoch(1);
+    follower.on_metadata(
+        &PartitionState::alone(NodeId(2), epoch),
+        NodeId(1),
+        &Arc::default(),
+    );
+    let sent = FromLeader {
+        leader_epoch: epoch,
+        records: &batch(0, 4, 1),
+        high_watermark: Offset(4),
+        log_start: Offset::ZERO,
+    };
+    follower.append_fetched(sent, None, TimestampMs(0)).unwrap();
+    let end = Offset::ZERO;
+    let truncate = || follower.truncate_to_leader(epoch, LeadersEpoch { epoch, end });
+    storage.fail("/data", Op::MakeDir, ENOSPC);
+    assert!(matches!(truncate(), Err(FollowError::Stale)));
+    assert_eq!(follower.offsets().log_end, Offset(4));
+    storage.heal();
+    assert_eq!(truncate().unwrap().offset, end);
+}
+
+#[test]
 fn a_response_from_before_a_truncation_leaves_no_gap() {
     let (follower, epoch) = (partition(&[("durable.acks", "false")]), LeaderEpoch(1));
     let state = PartitionState::alone(NodeId(2), epoch);
