@@ -126,16 +126,11 @@ fn a_broker_without_the_others_retention_keeps_their_records() {
     first.run("topics create orders --partitions 2", "created");
     first.run("produce orders old --partition 0", "");
     let second = BrokerProcess::start(&format!("{common} node.id=2 log.retention.ms=1ms"));
-    first.run("explain", "broker 2 has options that would delete data");
-    first.wait_for(
-        "/metrics",
-        r#"dohle_suspect_broker{broker="2",reason="retention"} 1"#,
+    await_output(
+        &first,
+        "explain",
+        "log.retention.ms is -1 for the cluster, but not in the options of node 2",
     );
-    first.wait_for(
-        "/balance",
-        "No replica or leadership moves to a suspect broker",
-    );
-    await_log(&second, "broker is suspect");
 
     first.run("reassign move orders --to 2 --replicas 1", "");
     await_output(&first, "topics describe orders --json", r#""leader":2"#);
@@ -150,8 +145,74 @@ fn a_broker_without_the_others_retention_keeps_their_records() {
     second.run("consume orders --raw", "old\n");
 
     first.run("configs set broker/2 log.retention.ms=1ms --yes", "");
-    await_log(&second, "broker is no longer suspect");
     await_output(&second, "topics describe orders --json", r#""start":1"#);
+}
+
+/// Waits until a retention check has run.
+fn await_retention(broker: &BrokerProcess, witness: &str) {
+    broker.run(
+        &format!("topics create {witness} --config retention.ms=1ms"),
+        "created",
+    );
+    broker.run(&format!("produce {witness} gone"), "");
+    await_output(
+        broker,
+        &format!("topics describe {witness} --json"),
+        r#""start":1"#,
+    );
+}
+
+#[test]
+fn a_single_node_keeps_its_retention_until_its_options_name_another() {
+    let common = "log.retention.check.interval.ms=100";
+    let mut broker = BrokerProcess::start(&format!("{common} log.retention.ms=-1"));
+    broker.run("topics create orders", "created");
+    broker.run("produce orders old", "");
+
+    broker.restart(common);
+    await_output(&broker, "explain", "log.retention.ms is -1 for the cluster");
+    broker.run("configs describe broker/1", "unlimited");
+
+    broker.restart(&format!("{common} log.retention.ms=1ms"));
+    await_output(&broker, "topics describe orders --json", r#""start":1"#);
+}
+
+#[test]
+fn a_shorter_retention_takes_effect_with_the_last_restart() {
+    let common = format!("{} log.retention.check.interval.ms=100", voters::<1>());
+    let options = |id: i32, ms: &str| format!("{common} node.id={id} log.retention.ms={ms}");
+    let mut first = BrokerProcess::start(&options(1, "-1"));
+    first.run("topics create orders", "created");
+    first.run("produce orders old", "");
+    first.run("configs set broker auto.rebalance.enable=false", "");
+    let mut second = BrokerProcess::start(&options(2, "-1"));
+
+    first.restart(&options(1, "1ms"));
+    first.wait_for("/health/ready", " 200 ");
+    await_retention(&first, "witness");
+    first.run("consume orders --raw", "old\n");
+
+    second.restart(&options(2, "1ms"));
+    await_output(&first, "topics describe orders --json", r#""start":1"#);
+}
+
+#[test]
+fn acls_are_enforced_until_the_authorizer_is_explicitly_empty() {
+    let standard = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    let open = "allow.everyone.if.no.acl.found=true";
+    let mut broker = BrokerProcess::start(&format!("{standard} {open}"));
+    broker.run("topics create salaries", "created");
+    broker.run("produce salaries 90000", "");
+    broker.run("acls deny User:ANONYMOUS all topic/salaries", "");
+
+    broker.restart(open);
+    await_output(&broker, "explain", "a cluster that has ACLs enforces them");
+    let arguments = ["consume", "salaries", "--raw", "-b", &broker.kafka];
+    let text = printed(Command::new(BINARY).args(arguments));
+    assert!(!text.contains("90000"), "{text}");
+
+    broker.restart("authorizer.class.name=");
+    await_output(&broker, "consume salaries --raw", "90000");
 }
 
 /// Forwards connections to `target` until it is dropped.

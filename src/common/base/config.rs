@@ -33,6 +33,7 @@ mod remote_storage_plugin;
 mod requirements;
 pub mod retention_hold;
 pub mod schema_options;
+pub mod scope;
 mod security;
 pub mod service_options;
 pub mod service_topic_options;
@@ -51,7 +52,7 @@ pub mod transport_options;
 mod value;
 mod value_warnings;
 
-pub use broker::{BrokerConfig, Origin, impose};
+pub use broker::{BrokerConfig, Origin};
 pub use core_options::BrokerOptions;
 pub use ensemble::{CredentialMode, EnsembleVoter, HostPort, Password, PlaintextPeers};
 pub use environment::{FOR_SCRIPTS as VARIABLES_OF_SCRIPTS, option_of as option_of_variable};

@@ -4,6 +4,7 @@
 //! what the ACLs grant. Access to a resource without ACLs is denied, unless `allow.everyone.if.no.acl.found` is set.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use core::net::IpAddr;
 use minicbor::{Decode, Encode};
@@ -136,6 +137,46 @@ pub fn configured(config: &BrokerConfig) -> Authorizer {
         AuthorizerClass::Standard => {
             Authorizer::standard(&config.super_users, config.allow_everyone_if_no_acl_found)
         }
+    }
+}
+
+/// A running node's authorizer, which dereferences to the one that applies now. Only `super.users` is fixed, so a change selects one of three
+/// authorizers, and a request needs no lock.
+#[derive(Debug)]
+pub struct LiveAuthorizer {
+    /// Without and with `allow.everyone.if.no.acl.found`.
+    standard: [Authorizer; 2],
+    /// An index into `standard`. Any other value disables authorization.
+    current: AtomicUsize,
+}
+
+impl LiveAuthorizer {
+    pub fn new(config: &BrokerConfig) -> Self {
+        Self {
+            standard: [false, true].map(|open| Authorizer::standard(&config.super_users, open)),
+            current: AtomicUsize::new(Self::index(config)),
+        }
+    }
+
+    pub fn follow(&self, config: &BrokerConfig) {
+        self.current.store(Self::index(config), Ordering::Release);
+    }
+
+    fn index(config: &BrokerConfig) -> usize {
+        match config.authorizer_class_name {
+            AuthorizerClass::None => usize::MAX,
+            AuthorizerClass::Standard => config.allow_everyone_if_no_acl_found.into(),
+        }
+    }
+}
+
+impl std::ops::Deref for LiveAuthorizer {
+    type Target = Authorizer;
+
+    fn deref(&self) -> &Authorizer {
+        static OFF: Authorizer = Authorizer::AllowAll;
+        let current = self.current.load(Ordering::Acquire);
+        self.standard.get(current).unwrap_or(&OFF)
     }
 }
 

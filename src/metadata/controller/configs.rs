@@ -5,9 +5,12 @@
 //! the command. Log level changes never reach the controller.
 
 pub mod client_metrics;
+pub mod cluster_options;
 pub mod defaults;
+pub(crate) mod previous_release;
 pub mod quorum;
 pub mod schema;
+pub mod static_options;
 pub(crate) mod tables;
 pub(crate) mod transport;
 

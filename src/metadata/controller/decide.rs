@@ -84,7 +84,7 @@ pub struct Settings {
     pub min_insync_replicas: i32,
     /// Whether the node's own options name that value.
     pub is_min_insync_replicas_set: bool,
-    /// Whether a replica that lacks records may lead when no other is left.
+    /// False if this node's options forbid unclean elections. Otherwise, the cluster's value applies.
     pub unclean_leader_election: bool,
     /// Whether acknowledged records survive a crash.
     pub durable_acks: bool,

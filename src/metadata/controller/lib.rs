@@ -36,7 +36,7 @@ pub use records::Record;
 
 pub use brokers::{disk_health, lease, request_target, sessions, vetting};
 pub use cluster::{cluster_events, features, founding_mark, producer_ids, releases};
-pub use configs::{client_metrics, schema};
+pub use configs::{client_metrics, cluster_options, schema, static_options};
 pub use image::{delta, node_list, snapshot, topic_image};
 pub use partitions::{alter_partition, balance, elect_leaders, handover, quorum, reassignment};
 pub use recovery::{kraft, lineage, restore, salvage, topic_restore};

@@ -112,6 +112,28 @@ pub fn commit(image: &mut MetadataImage, records: &[Record]) -> MetadataDelta {
     delta
 }
 
+/// Stores the cluster's value of an option, as if all brokers had agreed on it.
+pub fn store_option(image: &mut MetadataImage, name: &str, value: &str) {
+    use crate::cluster_options::StoredOptions;
+    use crate::records::services::ServiceRecord as _;
+    let mut stored = StoredOptions::of(image).unwrap_or_default();
+    stored.0.insert(name.to_owned(), value.to_owned());
+    commit(image, &[StoredOptions::to_record(&(), Some(&stored))]);
+}
+
+/// Runs the commands of a node that starts, or that has seen a change.
+pub fn publish_options(image: &mut MetadataImage, own: &crate::static_options::OwnOptions) {
+    loop {
+        let commands = own.commands(image, true);
+        if commands.is_empty() {
+            return;
+        }
+        for command in commands {
+            assert_eq!(run(image, command), Reply::Done(Ok(())));
+        }
+    }
+}
+
 pub const CLUSTER_ID: &str = "MkU3OEVBNTcwNTJENDM2Qg";
 
 pub fn registration(id: i32, rack: Option<&str>) -> RegisterBroker {

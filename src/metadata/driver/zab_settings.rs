@@ -100,7 +100,8 @@ pub fn controller_settings(config: &BrokerConfig) -> controller::Settings {
     controller::Settings {
         num_partitions: config.num_partitions,
         default_replication_factor: config.chosen_replication_factor(),
-        unclean_leader_election: config.unclean_leader_election_enable,
+        unclean_leader_election: config.unclean_leader_election_enable
+            || !config.is_set("unclean.leader.election.enable"),
         durable_acks: config.log_durable_acks,
         min_insync_replicas: config.min_insync_replicas,
         is_min_insync_replicas_set: config.origin("min.insync.replicas").is_some(),

@@ -17,7 +17,6 @@ use dohle_metadata_driver::zab_link::LinkOptions;
 use dohle_metadata_driver::zab_link::credentials::Credentials;
 use dohle_metadata_driver::zab_link::options::short_secret_warnings;
 use dohle_net::listener_security::signers_of_clients;
-use dohle_security::acl::AclSet;
 use dohle_security::scram::ScramMechanism;
 use dohle_security::{first_users, principal_mapping, subject};
 
@@ -216,15 +215,6 @@ fn super_users_of_no_certificate(config: &BrokerConfig) -> Vec<String> {
         .split(';')
         .filter_map(warning_for)
         .collect()
-}
-
-/// Like `without_authorizer`, for stored ACLs. They can also come from an import or a cluster link, and remain after the authorizer option is
-/// removed.
-pub(crate) fn acls_without_authorizer(config: &BrokerConfig, acls: &AclSet) -> Option<String> {
-    let lacks_authorizer = config.authorizer_class_name == AuthorizerClass::None;
-    (lacks_authorizer && !config.listeners.is_empty() && acls.iter().next().is_some()).then(|| {
-        "authorizer.class.name: not set, so the cluster's ACLs are not enforced; every client has full access".to_owned()
-    })
 }
 
 /// Warns if `console.password` is unused.
@@ -432,24 +422,6 @@ mod tests {
             let warning = unreadable_metrics(&config::load(None, &set).unwrap());
             assert_eq!(warning.is_some(), expected, "{options:?}");
         }
-    }
-
-    #[test]
-    fn acls_without_an_authorizer_are_reported() {
-        use dohle_security::acl::Acl;
-        let mut acls = AclSet::default();
-        let is_named = |set: &[&str], acls: &AclSet| {
-            let set: Vec<String> = set.iter().map(|option| (*option).to_owned()).collect();
-            acls_without_authorizer(&config::load(None, &set).unwrap(), acls).is_some()
-        };
-        assert!(!is_named(&[], &acls));
-        acls.insert(Acl::deny(
-            "User:a",
-            dohle_security::Operation::Read,
-            dohle_security::ResourceType::Topic,
-            "t",
-        ));
-        assert!(is_named(&[], &acls) && !is_named(&[STANDARD], &acls));
     }
 
     #[test]

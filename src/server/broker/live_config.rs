@@ -1,13 +1,13 @@
-//! Computes the options that a node applies: its static options, overridden by the dynamic configs.
+//! Computes the options that a node applies: its static options, overridden by the cluster's stored values (`controller::cluster_options`), and
+//! then by the dynamic configs.
 //!
-//! There are two exceptions. `dynamic.listener.configs.enable=false` omits the dynamic configs that can lock an operator out, and a broker raises a
-//! retention that would delete what most other brokers keep (`controller::vetting::retention`).
+//! `dynamic.listener.configs.enable=false` omits the dynamic configs that can lock an operator out.
 
 use dohle_base::config::broker::is_listener_option;
 use dohle_base::config::{BrokerConfig, ConfigOverrides};
 use dohle_base::types::NodeId;
 use dohle_controller::records::ConfigResourceType::Broker;
-use dohle_controller::vetting::retention::{self, RetentionOptions, Shortfall};
+use dohle_controller::static_options::OwnOptions;
 use dohle_controller::{MetadataDelta, MetadataImage};
 
 pub(crate) const ESCAPE_OPTION: &str = "dynamic.listener.configs.enable";
@@ -20,16 +20,17 @@ fn can_lock_out(option: &str) -> bool {
 #[derive(Clone)]
 pub(crate) struct LiveConfig {
     file: BrokerConfig,
-    retention: Option<RetentionOptions>,
-    shortfalls: Vec<Shortfall>,
+    own: OwnOptions,
+    /// The cluster's values that the last `resolve` has applied.
+    overrides: ConfigOverrides,
 }
 
 impl LiveConfig {
-    pub(crate) fn new(file: &BrokerConfig, retention: Option<RetentionOptions>) -> Self {
+    pub(crate) fn new(file: &BrokerConfig, own: OwnOptions) -> Self {
         Self {
             file: file.clone(),
-            retention,
-            shortfalls: Vec::new(),
+            own,
+            overrides: ConfigOverrides::new(),
         }
     }
 
@@ -37,18 +38,8 @@ impl LiveConfig {
         NodeId(self.file.node_id)
     }
 
-    fn is_edge(&self) -> bool {
-        self.file.observer_topics.is_some()
-    }
-
     fn stored<'a>(&self, image: &'a MetadataImage) -> [&'a ConfigOverrides; 2] {
         ["", &self.me().to_string()].map(|name| image.configs(Broker, name))
-    }
-
-    fn shortfalls_in(&self, image: &MetadataImage) -> Vec<Shortfall> {
-        let may_lead = || !self.is_edge() || image.load(self.me()).replicas > 0;
-        let own = self.retention.as_ref().filter(|_| may_lead());
-        own.map_or_else(Vec::new, |own| own.shortfalls(image, self.me()))
     }
 
     fn is_ignored(&self, option: &str) -> bool {
@@ -63,19 +54,16 @@ impl LiveConfig {
             }
             applied
         });
-        self.shortfalls = self.shortfalls_in(image);
-        let mut config = self.file.with_dynamic(&cluster, &node);
-        for shortfall in &self.shortfalls {
-            dohle_base::config::impose(&mut config, shortfall.option, &shortfall.applied);
-        }
-        config
+        self.overrides = self.own.overrides(image);
+        self.file.with_stored(&self.overrides, &cluster, &node)
     }
 
     /// Whether `resolve` would now override other options, because another broker has changed, or an edge broker's replicas have.
-    pub(crate) fn is_outvoted_anew(&self, image: &MetadataImage, delta: &MetadataDelta) -> bool {
-        let is_affected =
-            retention::is_affected_by(delta) || self.is_edge() && !delta.topics.is_empty();
-        is_affected && self.shortfalls_in(image) != self.shortfalls
+    pub(crate) fn is_stale(&self, image: &MetadataImage, delta: &MetadataDelta) -> bool {
+        let is_affected = !delta.brokers.is_empty()
+            || !delta.configs.is_empty()
+            || self.file.observer_topics.is_some();
+        is_affected && self.own.overrides(image) != self.overrides
     }
 
     pub(crate) fn warn_of_ignored(&self, image: &MetadataImage) {

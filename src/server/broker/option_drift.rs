@@ -7,13 +7,13 @@ mod authorities;
 mod comparison;
 mod credentials;
 mod first_users;
+mod mixed_releases;
 mod node_options;
 mod notices;
 mod omissions;
 #[cfg(test)]
 mod tests;
 mod topics;
-mod uniform;
 mod values;
 mod voters;
 mod warnings;
@@ -44,7 +44,7 @@ use dohle_service::{Context, Service, Stop, records};
 use dohle_zab::Role;
 pub(crate) use node_options::NodeOptions;
 pub(crate) use notices::notices;
-use omissions::{Directory, Setup};
+use omissions::Directory;
 use warnings::Warnings;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -179,16 +179,11 @@ async fn publish(node: &Node, own: &NodeOptions) {
             || status.voters.contains(id)
             || status.learners.iter().any(|learner| learner.node == id)
     };
-    // A cluster of one node needs the record only to remember its first users and its retention.
+    // A cluster of one node needs the record only to remember its first users.
     let is_alone = status.voters.nodes().eq([node.id])
         && status.learners.is_empty()
         && image.brokers().all(|broker| broker.id == node.id);
-    let has_retention = own
-        .setup
-        .iter()
-        .chain(&own.omitted)
-        .any(Setup::has_retention);
-    let wanted = Some(own).filter(|own| !is_alone || has_retention || !own.first_users.is_empty());
+    let wanted = Some(own).filter(|own| !is_alone || !own.first_users.is_empty());
     let (id, record) = if stored(&image, node.id).as_ref() != wanted {
         (node.id, wanted)
     } else if status.role == Role::Leader

@@ -17,8 +17,7 @@ use crate::live_config::LiveConfig;
 use crate::metadata_repair;
 use crate::registration::{self, Directories};
 use crate::{
-    BoundListener, BrokerError, access_warnings, capacity, certificate_names, security, supervisor,
-    vetting,
+    BoundListener, BrokerError, capacity, certificate_names, security, supervisor, vetting,
 };
 use dohle_base::config::broker::absolute;
 use dohle_base::config::{BrokerConfig, ReplicaSelector};
@@ -30,6 +29,7 @@ use dohle_base::types::{NodeId, TopicId};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::{ConfigResourceType, DirectoryId};
 use dohle_controller::schema::OptionsTables;
+use dohle_controller::static_options::OwnOptions;
 use dohle_controller::{ConfigResource, MetadataDelta};
 use dohle_coordinator_driver::group_coordinator::GroupCoordinators;
 use dohle_coordinator_driver::share_coordinator::ShareCoordinators;
@@ -53,7 +53,6 @@ use dohle_partition_driver::partitions::{
 };
 use dohle_partition_driver::replica_fetcher::{FetcherParts, ReplicaFetchers};
 use dohle_partition_driver::replication_quotas::ReplicationQuotas;
-use dohle_security::authorizer::configured as authorizer;
 use dohle_service::{Context, Services};
 use dohle_zab::founding::Conflict;
 
@@ -92,8 +91,8 @@ pub(crate) async fn start_node(
     let directories = logs.claim(me, Some(image.cluster_id()))?;
     dohle_zab_log::rescue::discard(&RealStorage, logs.online_paths());
     logs.copy_identities(&RealStorage);
-    let retention = vetting::own_retention(config, &metadata);
-    let mut resolver = LiveConfig::new(config, retention.clone());
+    let own = OwnOptions::new(config, metadata.incarnation());
+    let mut resolver = LiveConfig::new(config, own.clone());
     resolver.warn_of_ignored(&image);
     live.store(Arc::new(resolver.resolve(&image)));
 
@@ -132,10 +131,10 @@ pub(crate) async fn start_node(
         error = id_in_use(&node.metadata, me) => return Err(error),
         () = std::future::ready(()) => {}
     }
-    // Report first, so that the controller never takes a new broker to be unlimited, or its retention to be harmless.
+    // Report first, so that the controller never takes a new broker to be unlimited, or its options to be missing.
     tokio::join!(
         capacity::report(&node.metadata, config),
-        vetting::publish(&node.metadata, me, retention.as_ref())
+        vetting::publish(&node.metadata, &own)
     );
     // Register before the partitions see any metadata. The old metadata may still name this node as a leader or coordinator, although a crash has
     // truncated the log.
@@ -149,7 +148,7 @@ pub(crate) async fn start_node(
         node.partitions.compare_disks(&node.metadata());
         let keys = &node.own_keys;
         registration::register(&node.metadata, config, keys, endpoints, directories).await?;
-        vetting::describe_earlier_releases(&node).await;
+        vetting::publish(&node.metadata, &own).await;
     }
     let session_timeout_ms = config.broker_session_timeout_ms.unsigned_abs().into();
     crate::absent_brokers::wait(&node.metadata, Duration::from_millis(session_timeout_ms)).await;
@@ -159,10 +158,6 @@ pub(crate) async fn start_node(
     security::begin(&node.metadata, config).await?;
     let image = node.metadata();
     certificate_names::warn(image.security(), config);
-    if let Some(warning) = access_warnings::acls_without_authorizer(config, image.security().acls())
-    {
-        dohle_base::warn!("{warning}");
-    }
     node.metrics.register_collector(Arc::new(NodeCollector {
         node: Arc::downgrade(&node),
     }));
@@ -291,7 +286,7 @@ fn enable_http_logins(
     http: &HttpState,
 ) {
     let users = Arc::new(NodeUsers {
-        authorizer: authorizer(&config.load()),
+        authorizer: Arc::clone(&node.authorizer),
         config: Arc::clone(config),
         metadata: node.metadata.clone(),
         listeners: Arc::clone(listeners.secured()),
@@ -334,13 +329,14 @@ async fn follow_metadata(
         let images = 1 + usize::from(node.controller_id() == node.id);
         image_memory.resize(images * image.memory_bytes());
         let mut delta = Cow::Borrowed(delta);
-        if resolver.is_outvoted_anew(image, &delta) {
+        if resolver.is_stale(image, &delta) {
             let own = ConfigResource::new(ConfigResourceType::Broker, node.id.to_string());
             delta.to_mut().configs.insert(own);
         }
         let delta = &*delta;
         if changes_broker_config(delta) {
             live.store(Arc::new(resolver.resolve(image)));
+            node.authorizer.follow(&live.load());
             node.partitions.cordon(&live.load());
             notify.send_replace(());
         }

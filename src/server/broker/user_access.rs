@@ -6,7 +6,7 @@ use dohle_explain::gaps::{Access, TAG};
 use dohle_node::Node;
 use dohle_node::peer_requests::{PeerRequest, QueryHandler, Sender};
 use dohle_security::authorizer::CLUSTER;
-use dohle_security::{Authorizer, Operation, ResourceType};
+use dohle_security::{Operation, ResourceType};
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct UserAccess;
@@ -26,7 +26,7 @@ impl QueryHandler for UserAccess {
 
     async fn respond(&self, node: &Node, sender: &dyn Sender, _: Self) -> Option<Access> {
         Some(Access {
-            has_acls: !matches!(node.authorizer, Authorizer::AllowAll),
+            has_acls: node.authorizer.is_on(),
             may_describe_cluster: sender.may(Operation::Describe, ResourceType::Cluster, CLUSTER),
         })
     }

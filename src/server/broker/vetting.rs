@@ -1,4 +1,4 @@
-//! A broker's part in `controller::vetting`: it publishes its retention, probes the other brokers, and reports suspect brokers and duplicate processes.
+//! A broker's part in `controller::vetting`: it publishes its options, probes the other brokers, and reports suspect brokers and duplicate processes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,9 +16,9 @@ use dohle_base::cold::join_all;
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::{Samples, table};
 use dohle_base::types::NodeId;
-use dohle_controller::vetting::retention::RetentionOptions;
-use dohle_controller::vetting::{Objection, earlier_releases};
-use dohle_controller::{MetadataDelta, MetadataImage};
+use dohle_controller::static_options::OwnOptions;
+use dohle_controller::vetting::Objection;
+use dohle_controller::{MetadataDelta, MetadataImage, Reply};
 use dohle_explain::suspects::Slip;
 use dohle_explain::{Finding, listed, span};
 use dohle_host::monotonic_clock;
@@ -27,8 +27,6 @@ use dohle_net::listener_security::Secured;
 use dohle_node::hooks::Hooks;
 use dohle_node::peer_requests::{PeerRequest, QueryHandler, Sender};
 use dohle_node::{Node, reachability};
-use dohle_protocol::messages::DescribeConfigsRequest;
-use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 use dohle_service::{Context, Service, Stop};
@@ -37,54 +35,26 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(2);
 /// Covers the time in which the witnesses report a wrong address.
 const MAX_WAIT_FOR_PROOF: Duration = Duration::from_secs(3);
-const MAX_WAIT_FOR_OPTIONS: Duration = Duration::from_secs(2);
-/// The resource type in DescribeConfigs.
-const BROKER: i8 = 4;
+const MAX_PUBLISH_ROUNDS: usize = 20;
 const PROOF_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// `None` for a node that cannot lead beside another broker.
-pub(crate) fn own_retention(
-    config: &BrokerConfig,
-    metadata: &MetadataHandle,
-) -> Option<RetentionOptions> {
-    let takes_part = metadata.duplicates().is_some() && is_broker(config);
-    takes_part.then(|| RetentionOptions::of(config, metadata.incarnation()))
-}
-
-/// Failures are ignored: `Vetting` retries, and a controller of an early release rejects the record.
-pub(crate) async fn publish(metadata: &MetadataHandle, me: NodeId, own: Option<&RetentionOptions>) {
-    if let Some(command) = own.and_then(|own| own.publish(&metadata.image(), me)) {
-        let _ = metadata.submit(command).await;
-    }
-}
-
-/// Stores the retention of the brokers that do not publish all of it. The first call comes after the registration, and before the partitions apply any retention.
-pub(crate) async fn describe_earlier_releases(node: &Node) {
-    let describe = async |id: NodeId| {
-        let resource = DescribeConfigsResource::default()
-            .with_resource_type(BROKER)
-            .with_resource_name(id.to_string().into())
-            .with_configuration_keys(Some(earlier_releases::options().map(Into::into).collect()));
-        let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
-        // The broker may not have seen this node's registration yet.
-        let response = loop {
-            match node.call_broker(id, &request).await {
-                Ok(response) => break response,
-                Err(_) => sleep(REPORT_INTERVAL).await,
-            }
-        };
-        let configs = response.results.iter().flat_map(|result| &result.configs);
-        let values = configs.filter_map(|one| Some((one.name.as_str(), one.value.as_deref()?)));
-        if let Some(command) = earlier_releases::store(&node.metadata(), id, values) {
-            let _ = node.metadata.submit(command).await;
+/// Publishes this node's options, and stores the cluster's values that follow from them. After a failure, `Vetting` retries.
+pub(crate) async fn publish(metadata: &MetadataHandle, own: &OwnOptions) {
+    for _ in 0..MAX_PUBLISH_ROUNDS {
+        let commands = own.commands(&metadata.image(), metadata.duplicates().is_some());
+        if commands.is_empty() {
+            return;
         }
-    };
-    let brokers = earlier_releases::undescribed(&node.metadata());
-    let _ = timeout(
-        MAX_WAIT_FOR_OPTIONS,
-        join_all(brokers.into_iter().map(describe)),
-    )
-    .await;
+        let submitted = commands.into_iter().map(|command| metadata.submit(command));
+        for reply in join_all(submitted).await {
+            match reply {
+                Ok(Reply::Done(Ok(()))) => {}
+                // Another node has changed the record, and this one may not have seen that yet.
+                Ok(_) => sleep(PROOF_POLL_INTERVAL).await,
+                Err(_) => return,
+            }
+        }
+    }
 }
 
 /// Delays the readiness of a new broker, so that a drain or a rebalance that follows at once can use the broker.
@@ -101,7 +71,7 @@ pub(crate) async fn wait_for_proof(node: &Node) {
 pub(crate) struct Vetting {
     listeners: Arc<ArcSwap<Secured>>,
     brokers_changed: Arc<Notify>,
-    topics_changed: Arc<Notify>,
+    options_changed: Arc<Notify>,
 }
 
 impl Vetting {
@@ -122,8 +92,8 @@ impl Service for Vetting {
         if !delta.brokers.is_empty() {
             self.brokers_changed.notify_one();
         }
-        if !delta.topics.is_empty() {
-            self.topics_changed.notify_one();
+        if !delta.brokers.is_empty() || crate::startup::changes_broker_config(delta) {
+            self.options_changed.notify_one();
         }
     }
 
@@ -132,12 +102,12 @@ impl Service for Vetting {
         if node.metadata.duplicates().is_none() {
             return Ok(Stop::default());
         }
-        let (mut shutdown, topics_changed) =
-            (context.shutdown.clone(), Arc::clone(&self.topics_changed));
+        let (mut shutdown, options_changed) =
+            (context.shutdown.clone(), Arc::clone(&self.options_changed));
         let tasks = async move {
             tokio::select! {
                 () = reachability::run(&node, &changed) => {}
-                () = keep_published(&node, &topics_changed) => {}
+                () = keep_published(&node, &options_changed) => {}
                 () = log_objections(&node) => {}
                 _ = shutdown.wait_for(|stopping| *stopping) => {}
             }
@@ -159,15 +129,14 @@ impl Service for Vetting {
     }
 }
 
-/// Only the registered process may write the record, because an unregistration removes it. The record changes when the cluster gets its first partition.
-async fn keep_published(node: &Node, topics_changed: &Notify) {
-    let own = own_retention(&node.config(), &node.metadata);
+/// Of a broker's processes, only the registered one may write its records, because an unregistration removes them.
+async fn keep_published(node: &Node, options_changed: &Notify) {
+    let own = OwnOptions::new(&node.config(), node.metadata.incarnation());
     loop {
-        let _ = timeout(PUBLISH_INTERVAL, topics_changed.notified()).await;
+        let _ = timeout(PUBLISH_INTERVAL, options_changed.notified()).await;
         let registered = node.metadata().broker(node.id).map(|own| own.incarnation);
-        if registered == Some(node.metadata.incarnation()) {
-            describe_earlier_releases(node).await;
-            publish(&node.metadata, node.id, own.as_ref()).await;
+        if registered == Some(node.metadata.incarnation()) || !is_broker(&node.config()) {
+            publish(&node.metadata, &own).await;
         }
         sleep(REPORT_INTERVAL).await;
     }
@@ -321,11 +290,7 @@ fn suspect_brokers(image: &MetadataImage) -> Vec<Slip> {
         is_unreachable: matches!(objection, Objection::Unreachable { .. }),
         shows_options: matches!(
             objection,
-            Objection::Deletes(_)
-                | Objection::Rejects(_)
-                | Objection::Access(_)
-                | Objection::Store(_)
-                | Objection::LacksOptions(_)
+            Objection::OtherStore { .. } | Objection::Store(_) | Objection::LacksOptions(_)
         ),
         ..Slip::new(
             id.0,

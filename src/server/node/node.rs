@@ -54,7 +54,7 @@ use dohle_partition_driver::partitions::Partitions;
 use dohle_partition_driver::replication_quotas::ReplicationQuotas;
 use dohle_partition_driver::storage::cold_reads::ColdReads;
 use dohle_partition_logic::fetch_session::SessionCache;
-use dohle_security::Authorizer;
+use dohle_security::authorizer::LiveAuthorizer;
 use dohle_zab::Status;
 
 pub struct NodeParts {
@@ -107,7 +107,7 @@ pub struct Node {
     pub replication_quotas: Arc<ReplicationQuotas>,
     pub metrics: Arc<Metrics>,
     pub log_levels: Arc<LogLevels>,
-    pub authorizer: Authorizer,
+    pub authorizer: Arc<LiveAuthorizer>,
     pub denials: Denials,
     pub quotas: ClientQuotas,
     pub clients: ClientActivities,
@@ -155,7 +155,7 @@ impl Node {
             quotas.events.connect(Arc::clone(sink));
             partitions.events.connect(Arc::clone(sink));
         }
-        let authorizer = dohle_security::authorizer::configured(&options);
+        let authorizer = Arc::new(LiveAuthorizer::new(&options));
         let cold_reads = ColdReads::new(Arc::clone(&config), Arc::clone(&metrics));
         let cluster = Arc::new(Cluster::new(id, config, metadata.clone(), own_keys.clone()));
         let replicas = Arc::new(Replicas::new(Arc::clone(&cluster), Arc::clone(&partitions)));

@@ -28,13 +28,13 @@ const RETENTION_LINES: [&str; 2] = ["log.retention.ms", "log.cleanup.policy"];
 
 /// Whether a new broker must not get partitions without this line.
 fn is_needed(name: &str) -> bool {
-    let others = [
+    let names = [
         "broker.rack",
         "transaction.max.timeout.ms",
         "group.min.session.timeout.ms",
         "remote.log.storage.system.enable",
     ];
-    RETENTION_LINES.contains(&name) || others.contains(&name)
+    names.contains(&name)
 }
 
 /// The parts of another node with which a node starts, while that node is running.
@@ -183,7 +183,9 @@ impl WrongStart {
             // An observer needs this listener only to become a voter.
             Self::MissingLine("ensemble.listener") => false,
             // The other lines change nothing on a new observer: it advertises the address that it binds, and the voters decide the rest.
-            Self::MissingLine(name) => procedure.has_run(node) || is_needed(name),
+            Self::MissingLine(name) => {
+                procedure.has_run(node) || is_needed(name) || RETENTION_LINES.contains(&name)
+            }
             Self::StoredAddress
             | Self::MissingJournal
             | Self::OldSnapshot

@@ -55,6 +55,8 @@ pub struct BrokerConfig {
     pub has_derived_secret: bool,
     /// The mistakes that only the values as written show.
     pub(super) load_mistakes: Vec<super::Mistake>,
+    /// The cluster's values of the options that it stores, where they differ from this node's static values.
+    pub(super) stored: Arc<ConfigOverrides>,
     /// The dynamic configs: the cluster-wide defaults, and this broker's overrides.
     pub(super) cluster: Arc<ConfigOverrides>,
     pub(super) node: Arc<ConfigOverrides>,
@@ -80,13 +82,6 @@ impl std::ops::Deref for BrokerConfig {
 
 pub fn spec(name: &str) -> Option<&'static OptionSpec> {
     broker_options().iter().find(|spec| spec.name == name)
-}
-
-/// Changes only the effective value, so that the value is not reported as a stored one. Not a method, because `BrokerConfig` is in the public API.
-pub fn impose(config: &mut BrokerConfig, name: &str, text: &str) {
-    if let Some(Err(error)) = config.set(name, text) {
-        crate::warn!(%error, "ignoring an invalid value of other brokers");
-    }
 }
 
 impl BrokerConfig {
@@ -116,7 +111,8 @@ impl BrokerConfig {
         }))
     }
 
-    /// Sets a static value, with or without a unit. A later origin overrides an earlier one. An empty value unsets an option that has no default.
+    /// Sets a static value, with or without a unit. A later origin overrides an earlier one. An empty value unsets an option that has no default,
+    /// except the authorizer, for which it is a choice.
     pub fn set_static(
         &mut self,
         name: &str,
@@ -138,7 +134,7 @@ impl BrokerConfig {
         {
             return Ok(());
         }
-        if value.trim().is_empty() && spec.default.is_empty() {
+        if value.trim().is_empty() && spec.default.is_empty() && name != super::scope::AUTHORIZER {
             self.statics.remove(spec.name);
             let unset = self.before_changes();
             (self.options, self.of_services) = (unset.options, unset.of_services);
@@ -178,7 +174,8 @@ impl BrokerConfig {
     /// Whether the two configs may differ in how clients connect or authenticate.
     pub fn differs_in_listeners(&self, other: &BrokerConfig) -> bool {
         let of = |config: &BrokerConfig| -> BTreeMap<String, String> {
-            let set = config.cluster.iter().chain(config.node.iter());
+            let set = config.stored.iter().chain(config.cluster.iter());
+            let set = set.chain(config.node.iter());
             let set = set.filter(|(name, _)| is_listener_option(name));
             set.map(|(name, value)| (name.to_string(), value.to_string()))
                 .collect_map()
@@ -209,7 +206,7 @@ impl BrokerConfig {
     /// The effective options of one listener and, where relevant, one of its SASL mechanisms.
     pub fn for_listener(&self, listener: &str, mechanism: Option<&str>) -> BrokerOptions {
         let fixed = self.set_of_listeners();
-        let dynamic = self.node.iter();
+        let dynamic = self.stored.iter().chain(self.node.iter());
         let own = fixed.chain(dynamic.map(|(name, value)| (name.as_str(), value.as_str())));
         security::for_listener(&self.options, own, listener, mechanism)
     }
@@ -241,7 +238,7 @@ impl BrokerConfig {
         &self.without_effect
     }
 
-    /// The static config, without dynamic overrides.
+    /// The static config, without the cluster's stored values and the dynamic overrides.
     pub fn before_changes(&self) -> BrokerConfig {
         let mut config = BrokerConfig {
             statics: self.statics.clone(),
@@ -318,13 +315,24 @@ impl BrokerConfig {
         for (name, value) in values {
             config.set_static(name, value, Origin::Environment)?;
         }
-        Ok(config.with_dynamic(&self.cluster, &self.node))
+        Ok(config.with_stored(&self.stored, &self.cluster, &self.node))
     }
 
     /// The config with these dynamic overrides. Values that no longer parse are ignored.
     pub fn with_dynamic(&self, cluster: &ConfigOverrides, node: &ConfigOverrides) -> BrokerConfig {
+        self.with_stored(&self.stored, cluster, node)
+    }
+
+    /// Like `with_dynamic`, and with the cluster's `stored` values in place of the static ones.
+    pub fn with_stored(
+        &self,
+        stored: &ConfigOverrides,
+        cluster: &ConfigOverrides,
+        node: &ConfigOverrides,
+    ) -> BrokerConfig {
         let mut config = self.before_changes();
-        for (name, value) in cluster.iter().chain(node) {
+        config.stored = Arc::new(stored.clone());
+        for (name, value) in stored.iter().chain(cluster).chain(node) {
             if let Some(Err(error)) = config.set(name, value) {
                 crate::warn!(%error, "ignoring an invalid dynamic option");
             }

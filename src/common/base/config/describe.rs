@@ -190,7 +190,9 @@ pub(super) fn places(config: &BrokerConfig, names: &[&str]) -> Vec<ConfigSynonym
         Some(at(name, value, ConfigSource::DynamicDefaultBroker))
     });
     let fixed = names.iter().filter_map(|name| {
-        let (_, value) = config.static_value(name)?;
+        // A stored value comes from the brokers' static configs too.
+        let stored = config.stored.get(name).map(|value| value.as_str());
+        let value = stored.or_else(|| Some(config.static_value(name)?.1))?;
         Some(at(name, value, ConfigSource::StaticBroker))
     });
     let defaults = names.iter().filter_map(|name| {

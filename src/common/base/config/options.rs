@@ -1,5 +1,6 @@
 //! The row type of the option tables, and the macro that generates a struct from a table.
 
+use super::scope::Scope;
 use super::value::{ConfigType, Unit};
 
 /// The values that an option accepts.
@@ -88,6 +89,7 @@ pub struct OptionSpec {
     pub valid: Valid,
     pub unit: Unit,
     pub update: UpdateMode,
+    pub scope: Scope,
     /// For a topic option, the broker options that provide its default, in order of precedence.
     pub synonyms: &'static [&'static str],
     pub doc: &'static str,
@@ -151,7 +153,7 @@ macro_rules! option_table {
     (
         $(#[$doc:meta])*
         $vis:vis struct $name:ident as $fields:ident {
-            $($field:ident: $ty:ty = $key:literal $default:literal $valid:expr, $unit:ident, $update:ident, [$($synonym:literal),*] $text:literal;)*
+            $($field:ident: $ty:ty = $key:literal $default:literal $valid:expr, $unit:ident, $update:ident, $($scope:ident($safer:ident),)? [$($synonym:literal),*] $text:literal;)*
         }
     ) => {
         $(#[$doc])*
@@ -177,6 +179,7 @@ macro_rules! option_table {
                 valid: $valid,
                 unit: $crate::config::value::Unit::$unit,
                 update: $crate::config::options::UpdateMode::$update,
+                scope: [$($crate::config::scope::Scope::$scope($crate::config::scope::Safer::$safer),)? $crate::config::scope::Scope::Node][0],
                 synonyms: &[$($synonym),*],
                 doc: $text,
             },)*

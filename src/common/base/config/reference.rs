@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use super::broker_options;
 use super::group_options::GROUP_OPTIONS;
 use super::quorum_options::QUORUM_OPTIONS;
+use super::scope::Scope;
 use super::service_topic_options::SERVICES;
 use super::topic_options::TOPIC_OPTIONS;
 use super::value::ConfigType;
@@ -26,6 +27,12 @@ pub fn reference() -> String {
             facts.push(spec.valid.describe());
         }
         facts.push(spec.update.name().to_owned());
+        facts.extend(match spec.scope {
+            Scope::Node => None,
+            Scope::Uniform(_) => Some("the same on all brokers".to_owned()),
+            Scope::Controller(_) => Some("the same on all nodes".to_owned()),
+            Scope::Cluster(_) => Some("stored by the cluster".to_owned()),
+        });
         // Writing to a string cannot fail.
         let _ = write!(
             text,

@@ -17,7 +17,7 @@ use crate::cold::ColdSort;
 /// Declares a service's broker options. Generates a struct with a typed field for each option, whose `of` reads the values from a
 /// `BrokerConfig`, and a [`ServiceOptions`] constant.
 ///
-/// Each row reads: field: type = "name" "default" valid range, unit, update mode, "description". `after` names the option that the rows follow in the
+/// Each row reads: field: type = "name" "default" valid range, unit, update mode, an optional scope, "description". `after` names the option that the rows follow in the
 /// reference, in `dohle config` and in DescribeConfigs. `requires` names a [`Requirement`].
 #[macro_export]
 macro_rules! service_options {
@@ -25,7 +25,7 @@ macro_rules! service_options {
         $(#[$doc:meta])*
         $vis:vis struct $name:ident as $fields:ident {
             $(after $after:literal {
-                $($field:ident: $ty:ty = $key:literal $default:literal $valid:expr, $unit:ident, $update:ident, $text:literal;)+
+                $($field:ident: $ty:ty = $key:literal $default:literal $valid:expr, $unit:ident, $update:ident, $($scope:ident($safer:ident),)? $text:literal;)+
             })+
         }
         $(requires $requirement:path;)*
@@ -53,6 +53,7 @@ macro_rules! service_options {
                 valid: $valid,
                 unit: $crate::config::Unit::$unit,
                 update: $crate::config::UpdateMode::$update,
+                scope: [$($crate::config::scope::Scope::$scope($crate::config::scope::Safer::$safer),)? $crate::config::scope::Scope::Node][0],
                 synonyms: &[],
                 doc: $text,
             }),)+)+],

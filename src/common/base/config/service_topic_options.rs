@@ -47,6 +47,7 @@ macro_rules! topic_options {
                     valid: $valid,
                     unit: $crate::config::Unit::$unit,
                     update: $crate::config::UpdateMode::ClusterWide,
+                    scope: $crate::config::scope::Scope::Node,
                     synonyms: &[],
                     doc: $text,
                 }),)+],

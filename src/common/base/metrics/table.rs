@@ -149,7 +149,7 @@ metric_table! {
     LEADERLESS_PARTITIONS: Gauge "dohle_leaderless_partitions" [] "Partitions in the cluster without a leader, like Kafka's OfflinePartitionsCount. While the ensemble has no quorum, this includes partitions whose leader this node cannot reach";
     BROKERS: Gauge "dohle_brokers" ["state"] "Brokers in the cluster, by state: active or fenced";
     MOVING_PARTITIONS: Gauge "dohle_moving_partitions" [] "Partitions in the cluster that are being reassigned, manually or by automatic rebalancing";
-    SUSPECT_BROKER: Gauge "dohle_suspect_broker" ["broker", "reason"] "1 for a broker to which the cluster moves no replicas or leaderships. The reason is unreachable, shared address, retention, options or removed. The broker itself and the active controller report it";
+    SUSPECT_BROKER: Gauge "dohle_suspect_broker" ["broker", "reason"] "1 for a broker to which the cluster moves no replicas or leaderships. The reason is unreachable, shared address, options or removed. The broker itself and the active controller report it";
     DUPLICATE_NODE: Gauge "dohle_duplicate_node" ["node"] "1 for five minutes after a second process with the id of this running node was rejected";
     REPLICAS_TO_COPY: Gauge "dohle_replicas_to_copy" [] "Replicas that must still be copied to balance the cluster, not counting moves in progress. Only the ensemble leader reports this; other nodes report 0";
     REBALANCE_REMAINING_BYTES: Gauge "dohle_rebalance_remaining_bytes" [] "Bytes that the current rebalance must still copy. Only the ensemble leader reports this; other nodes report 0";

@@ -8,10 +8,9 @@ use super::harness::{Event, Harness, config};
 use crate::GroupCoordinatorShard;
 use crate::command::*;
 use crate::consumer::{TopicPartitions, Visibility};
-use dohle_base::types::{NodeId, Offset, TopicId};
+use dohle_base::types::{Offset, TopicId};
 use dohle_controller::command::Command as ControllerCommand;
-use dohle_controller::kept_topics::DeletionPeriod;
-use dohle_controller::records::services::ServiceRecord as _;
+use dohle_controller::kept_topics::DELETION_GRACE_OPTION;
 use dohle_controller::testing::{self, cluster_of, make, run, topic};
 
 fn commit(harness: &mut Harness, name: &str, topic_id: TopicId) {
@@ -91,11 +90,7 @@ fn a_topic_recreated_without_a_coordinator_starts_without_offsets() {
 fn an_offset_without_a_topic_id_follows_a_topic_that_was_kept_without_a_coordinator() {
     let mut harness = Harness::new(config());
     let mut image = cluster_of(&[(1, None)]);
-    let period = DeletionPeriod::new(1000, Uuid::nil());
-    testing::commit(
-        &mut image,
-        &[DeletionPeriod::to_record(&NodeId(1), Some(&period))],
-    );
+    testing::store_option(&mut image, DELETION_GRACE_OPTION, "1000");
     make(&mut image, vec![topic("live", 1, 1), topic("old", 1, 1)]);
     harness.command(Command::Metadata(Arc::new(image.clone())));
     commit(&mut harness, "live", TopicId::ZERO);

@@ -5,41 +5,38 @@
 //!
 //! | opaque record | writer | contents |
 //! | --- | --- | --- |
-//! | `broker.retention` | each broker, before it registers | its static values of the compared options (`options.rs`, `retention.rs`) |
-//! | `broker.described` | a broker that starts beside one of an earlier release | that broker's values, which it does not publish (`earlier_releases.rs`) |
+//! | `transient.static.options` | each broker, before it registers | its static values of the scoped options (`configs/static_options.rs`) |
 //! | `broker.reachability` | each witness | the brokers to which it cannot connect (`reachability.rs`) |
 //! | `broker.store` | each broker that has an object store | whether it finds the tiered segments that the others find (`store.rs`) |
 //! | `broker.probation` | the controller adds it, and a witness removes it | marks a broker that has registered without replicas |
 //! | `removed.directories` | the controller | the log directories of unregistered brokers |
 //!
-//! A *witness* is an active broker of this release or a later one that is not on probation. Without witnesses, no broker needs a proof of its address.
-//! Edge brokers (`observer.topics`) are not judged, because they get no replicas. One that still has replicas applies the others' retention.
+//! A *witness* is an active broker that has published its options, and is not on probation. Without witnesses, no broker needs a proof of its address.
+//! Edge brokers (`observer.topics`) are not judged, because they get no replicas.
 
-pub mod access;
-pub mod earlier_releases;
+mod differences;
 pub mod hand_over;
-mod missing_lines;
 pub mod objection;
-pub mod options;
 pub(crate) mod probation;
 pub mod reachability;
-pub mod retention;
 pub mod store;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use self::earlier_releases::{DescribedOptions, PublishedOptions};
 pub use self::objection::Objection;
 use self::probation::Probation;
 use self::reachability::Reachability;
-use self::retention::{Electorate, RetentionOptions};
+use crate::cluster_options::{self, ClusterOptions};
 use crate::image::topic_image::PartitionState;
 use crate::image::{BrokerRegistration, MetadataImage};
 use crate::records::services::ServiceRecord;
 use crate::records::{BrokerEndpoint, ConfigResourceType, Record};
+use crate::security_image::SecurityRecord;
+use crate::static_options::StaticOptions;
 use dohle_base::cold::CollectMap;
+use dohle_base::config::scope::{self, STORE, Scope};
 use dohle_base::config::table_options::WAREHOUSE_URL;
 use dohle_base::types::NodeId;
 
@@ -72,9 +69,18 @@ struct Verdicts {
     objections: BTreeMap<NodeId, Objection>,
 }
 
-/// The verdicts of an image, computed on first use. Images share them until a record changes their inputs.
+/// The options whose URL must lead to the same objects on all brokers.
+const STORES: [&str; 2] = [STORE, WAREHOUSE_URL];
+
+/// The verdicts of an image and the cluster's options, computed on first use. Images share them until a record changes their inputs.
 #[derive(Clone, Default)]
-pub(crate) struct CachedVerdicts(Arc<OnceLock<Verdicts>>);
+pub(crate) struct CachedVerdicts(Arc<(OnceLock<Verdicts>, OnceLock<ClusterOptions>)>);
+
+impl CachedVerdicts {
+    pub(crate) fn options(&self) -> &OnceLock<ClusterOptions> {
+        &self.0.1
+    }
+}
 
 /// The cache is derived state, so it never distinguishes two images.
 impl PartialEq for CachedVerdicts {
@@ -93,21 +99,17 @@ impl fmt::Debug for CachedVerdicts {
 
 /// Whether replaying the record can change a verdict.
 pub(crate) fn depends_on(record: &Record) -> bool {
-    const RECORDS: [&str; 6] = [
-        DescribedOptions::NAME,
-        RetentionOptions::NAME,
-        PublishedOptions::NAME,
+    const RECORDS: [&str; 3] = [
         Reachability::NAME,
         Probation::NAME,
         store::StoreReport::NAME,
     ];
     match record {
         Record::RegisterBroker(_) | Record::BrokerChange(_) | Record::UnregisterBroker(_) => true,
+        Record::Security(SecurityRecord::Acl(_) | SecurityRecord::RemoveAcl(_)) => true,
         Record::Config(config) if config.resource_type == ConfigResourceType::Broker => {
             let key = config.key.as_str();
-            RECORDS.contains(&key)
-                || options::is_compared(key)
-                || missing_lines::needed(key).is_some()
+            RECORDS.contains(&key) || cluster_options::reads(key) || scope::of(key) != Scope::Node
         }
         _ => false,
     }
@@ -122,15 +124,15 @@ fn vetted(image: &MetadataImage) -> impl Iterator<Item = &BrokerRegistration> {
 impl Verdicts {
     fn of(image: &MetadataImage) -> Self {
         let probations: BTreeMap<NodeId, Probation> = image.service_records().collect_map();
-        let published = vetted(image)
-            .filter_map(|broker| Some((broker.id, RetentionOptions::of_process(image, broker)?)))
+        let published: BTreeMap<NodeId, &StaticOptions> = vetted(image)
+            .filter_map(|broker| Some((broker.id, image.options_of_process(broker.id)?)))
             .collect_map();
         let witnesses = published.keys().filter(|id| !probations.contains_key(id));
         let mut verdicts = Self {
             witnesses: witnesses.copied().collect(),
             ..Self::default()
         };
-        for option in [options::STORE, WAREHOUSE_URL] {
+        for option in STORES {
             let has_url = |id: &NodeId| published.get(id).is_some_and(|own| own.has_url(option));
             let ids = verdicts.witnesses.iter().copied().filter(has_url);
             verdicts.with_store.insert(option, ids.collect());
@@ -141,29 +143,27 @@ impl Verdicts {
                 failures.insert(*witness, failure);
             }
         }
-        let electorate = Electorate::of(image);
+        let established = image.brokers().filter(|broker| !broker.observes);
+        let established = established.filter(|broker| !probations.contains_key(&broker.id));
+        let established = Vec::from_iter(established.map(Arc::as_ref));
         for broker in vetted(image) {
-            let falls_short = || {
-                let shortfalls =
-                    electorate.shortfalls(image, broker.id, published.get(&broker.id)?);
-                Objection::of_options(shortfalls)
+            let has_other_store = || {
+                differences::other_store(image, &established, broker.id, published.get(&broker.id)?)
             };
-            let differs_in_access = || {
+            let lacks_listener = || {
                 probations.get(&broker.id)?;
-                let values = published.get(&broker.id).map(|own| &own.values);
-                access::objection(image, &electorate, broker, values)
+                differences::missing_listener(&established, broker)
             };
             let lacks_lines = || {
                 probations.get(&broker.id)?;
-                let own = published.get(&broker.id)?.lines.as_ref()?;
-                let missing = missing_lines::find(image, &electorate, broker.id, own);
-                (!missing.is_empty()).then_some(Objection::LacksOptions(missing))
+                let own = published.get(&broker.id)?;
+                differences::missing_options(image, &established, broker, own)
             };
             let is_unproved = || verdicts.witnesses.iter().any(|id| *id != broker.id);
             let was_controller = || {
                 probations.get(&broker.id)?;
                 let own = published.get(&broker.id)?;
-                own.is_former_controller()
+                own.is_former_controller
                     .then_some(Objection::FormerController)
             };
             let on_probation = || match probations.get(&broker.id)?.was_removed {
@@ -173,8 +173,8 @@ impl Verdicts {
             let objection = was_controller()
                 .or_else(|| verdicts.unreachable(broker.id))
                 .or_else(|| verdicts.shared_address(image, broker, &probations))
-                .or_else(falls_short)
-                .or_else(differs_in_access)
+                .or_else(has_other_store)
+                .or_else(lacks_listener)
                 .or_else(|| store::failure(image, broker.id).map(Objection::Store))
                 .or_else(lacks_lines)
                 .or_else(on_probation);
@@ -238,7 +238,7 @@ impl Verdicts {
 
 impl MetadataImage {
     fn verdicts(&self) -> &Verdicts {
-        self.verdicts.0.get_or_init(|| Verdicts::of(self))
+        self.verdicts.0.0.get_or_init(|| Verdicts::of(self))
     }
 
     /// Why the cluster must not move a replica or a leadership to this broker by itself. An inactive broker has no objection.
@@ -275,7 +275,7 @@ impl MetadataImage {
         option: &'static str,
     ) -> impl Iterator<Item = NodeId> {
         let has_suspect_store = move |id| match self.objection(id) {
-            Some(Objection::Store(_)) => option == options::STORE,
+            Some(Objection::Store(_)) => option == STORE,
             objection => objection.is_some_and(|own| own.names(option)),
         };
         let all = self.verdicts().with_store.get(option).into_iter().flatten();

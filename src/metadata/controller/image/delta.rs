@@ -123,12 +123,21 @@ impl MetadataDelta {
                 delta.on_service_record::<TierHead>(&key);
             }
         }
+        if before.has_acls() != after.has_acls() {
+            delta.on_first_or_last_acl();
+        }
         let brokers = before.brokers().chain(after.brokers());
         delta.brokers = brokers
             .map(|broker| broker.id)
             .filter(|id| before.broker(*id) != after.broker(*id))
             .collect();
         delta
+    }
+
+    /// ACLs turn the authorizer on, which changes the brokers' options.
+    pub(crate) fn on_first_or_last_acl(&mut self) {
+        let all_brokers = ConfigResource::new(ConfigResourceType::Broker, "");
+        self.configs.insert(all_brokers);
     }
 
     pub fn is_empty(&self) -> bool {

@@ -103,7 +103,11 @@ impl MetadataImage {
             Record::ProducerIds(record) => self.replay_producer_ids(record),
             Record::Request(record) => self.replay_request(record),
             Record::Security(record) => {
+                let had_acls = self.has_acls();
                 self.security.replay(record);
+                if self.has_acls() != had_acls {
+                    delta.on_first_or_last_acl();
+                }
                 Ok(())
             }
             Record::Link(record) => {

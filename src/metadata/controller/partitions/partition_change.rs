@@ -50,7 +50,7 @@ impl Rules {
             elr: image.feature(ELIGIBLE_LEADER_REPLICAS) > 0,
             unclean: match value(unclean, unclean) {
                 Some(value) => value.trim().eq_ignore_ascii_case("true"),
-                None => settings.unclean_leader_election,
+                None => settings.unclean_leader_election && image.cluster_option(unclean) == "true",
             },
         }
     }

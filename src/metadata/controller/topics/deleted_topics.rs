@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
 
+use super::kept_topics::DELETION_GRACE_OPTION;
 use crate::adopted_logs::AdoptedLogs;
 use crate::configs::defaults::TopicDefaults;
 use crate::image::MetadataImage;
@@ -15,7 +16,7 @@ use crate::records::{ConfigResourceType, Record};
 use crate::recovery::topic_restore::is_loading;
 use crate::tiers::cluster_directory;
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides};
-use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TimestampMs, TopicId};
+use dohle_base::types::{LeaderEpoch, PartitionId, TimestampMs, TopicId};
 
 /// An option of tiered storage.
 pub const GRACE_OPTION: &str = "remote.log.backup.grace.ms";
@@ -103,33 +104,13 @@ impl ServiceRecord for DeletedTopic {
 
 impl OpaqueRecord for DeletedTopic {}
 
-/// A broker's grace period, unless it is 0. The controller may lack the brokers' options, and one broker that lacks this option must not end the period.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct GracePeriod {
-    #[n(0)]
-    pub ms: i64,
-    /// The broker's `log.cleanup.policy` includes `compact`.
-    #[n(1)]
-    pub compacts_by_default: bool,
-}
-
-impl ServiceRecord for GracePeriod {
-    const NAME: &'static str = "transient.grace.period";
-    type Key = NodeId;
-}
-
-impl OpaqueRecord for GracePeriod {}
-
-impl GracePeriod {
-    /// The longest period of any registered broker. A broker that is down counts too, so that a restart ends no period.
-    pub fn longest(image: &MetadataImage) -> Option<Self> {
-        let periods = image
-            .service_records::<Self>()
-            .filter(|(id, _)| image.broker(*id).is_some());
-        periods
-            .map(|(_, period)| period)
-            .max_by_key(|period| period.ms)
-    }
+/// How long the bucket keeps deleted data, or 0 if no registered broker has a backup.
+pub fn backup_period_ms(image: &MetadataImage) -> i64 {
+    // The replicas do not have a topic's tiered records, so their period is the minimum.
+    let periods = [GRACE_OPTION, DELETION_GRACE_OPTION].into_iter();
+    let periods = periods.filter(|_| image.has_backup());
+    let longest = periods.map(|option| image.longest_period_ms(option)).max();
+    longest.unwrap_or(0)
 }
 
 /// Keeps a topic in the backup for a grace period after it has ceased to be tiered or compacted. While there is such a period, tiered storage writes this record for
@@ -171,10 +152,11 @@ pub fn is_restorable(image: &MetadataImage, broker: &BrokerConfig, topic: &Topic
 
 /// The records that accompany the deletion of these topics.
 pub(crate) fn on_deletion(image: &MetadataImage, ids: &[TopicId]) -> BTreeMap<TopicId, Record> {
-    let Some(period) = GracePeriod::longest(image) else {
+    let period_ms = backup_period_ms(image);
+    if period_ms == 0 {
         return BTreeMap::new();
-    };
-    let policy = if period.compacts_by_default {
+    }
+    let policy = if image.compacts_by_default() {
         "compact"
     } else {
         "delete"
@@ -199,7 +181,7 @@ pub(crate) fn on_deletion(image: &MetadataImage, ids: &[TopicId]) -> BTreeMap<To
             definition: TopicDefinition::of(image, topic),
             cluster: cluster_directory(image),
             time: None,
-            period_ms: Some(period.ms),
+            period_ms: Some(period_ms),
         };
         (topic.id, DeletedTopic::to_record(&topic.id, Some(&deleted)))
     });

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use minicbor::{Decode, Encode};
-use uuid::Uuid;
 
 use super::deleted_topics::{MAX_DELETED_TOPICS, TopicDefinition};
 use crate::deleted_records::DeletedRecords;
@@ -21,46 +20,6 @@ use dohle_base::types::{NodeId, Offset, PartitionId, TimestampMs, TopicId};
 pub const DELETION_GRACE_OPTION: &str = "log.deletion.grace.ms";
 /// The trims of one partition that have their own time.
 const MAX_TRIMS: usize = 32;
-
-/// A node's `log.deletion.grace.ms`. While any node has a grace period, all nodes write this record, which also shows that they keep files.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub struct DeletionPeriod {
-    #[n(0)]
-    pub ms: i64,
-    /// Identifies the process. A later process of an earlier release leaves the record unchanged.
-    #[n(1)]
-    process: u64,
-}
-
-impl ServiceRecord for DeletionPeriod {
-    const NAME: &'static str = "transient.deletion.period";
-    type Key = NodeId;
-}
-
-impl OpaqueRecord for DeletionPeriod {}
-
-impl DeletionPeriod {
-    pub fn new(ms: i64, incarnation: Uuid) -> Self {
-        let process = incarnation.as_u64_pair().1;
-        Self { ms, process }
-    }
-
-    /// The longest period of any registered broker, or 0.
-    pub fn longest_ms(image: &MetadataImage) -> i64 {
-        let periods = image.service_records::<Self>();
-        let of_brokers = periods.filter(|(id, _)| image.broker(*id).is_some());
-        of_brokers.map(|(_, period)| period.ms).max().unwrap_or(0)
-    }
-
-    /// False for a node of an earlier release.
-    pub fn is_published_by(image: &MetadataImage, node: NodeId) -> bool {
-        let period = image.service_record::<Self>(&node).ok().flatten();
-        period.is_some_and(|period| {
-            let broker = image.broker(node);
-            broker.is_none_or(|broker| period == Self::new(period.ms, broker.incarnation))
-        })
-    }
-}
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct KeptPartition {
@@ -173,7 +132,7 @@ pub(crate) fn on_deletion(
     ids: &[TopicId],
     is_in_backup: impl Fn(TopicId) -> bool,
 ) -> Vec<Record> {
-    let period_ms = DeletionPeriod::longest_ms(image);
+    let period_ms = image.longest_period_ms(DELETION_GRACE_OPTION);
     let room = MAX_DELETED_TOPICS.saturating_sub(image.service_keys::<KeptTopic>().count());
     let topics = ids.iter().filter_map(|id| image.topic_by_id(*id));
     let kept = topics.filter(|topic| {
@@ -184,11 +143,8 @@ pub(crate) fn on_deletion(
         let partitions =
             partitions.map(|(index, state)| KeptPartition::of(image, (topic.id, index), state));
         let partitions = Vec::from_iter(partitions);
-        // Replicas of an earlier release keep nothing. The deletion has waited for their backup instead.
-        let keeps_files = |node| image.has_service_record::<DeletionPeriod>(node);
         let indexed = (0..).map(PartitionId).zip(&partitions);
-        let unsaved = indexed
-            .filter(|(_, own)| is_in_backup(topic.id) && own.in_sync.iter().any(keeps_files));
+        let unsaved = indexed.filter(|(_, own)| is_in_backup(topic.id) && !own.in_sync.is_empty());
         let kept = KeptTopic {
             definition: TopicDefinition::of(image, topic),
             unsaved: unsaved.map(|(index, _)| index).collect(),
@@ -281,7 +237,8 @@ impl Trims {
 mod tests {
     use super::*;
     use crate::command::Command;
-    use crate::testing::{cluster_of, commit, make, run, topic};
+    use crate::records::ConfigResourceType;
+    use crate::testing::{cluster_of, commit, make, run, store_option, topic};
 
     #[test]
     fn a_deletion_stores_the_longest_period_and_the_replicas() {
@@ -291,12 +248,10 @@ mod tests {
             vec![topic("before", 1, 2), topic("after", 1, 2)],
         );
         run(&mut image, Command::DeleteTopics(vec![ids[0].id]));
-        for (node, ms) in [(1, 0), (2, 500), (9, 900)] {
-            let period = DeletionPeriod::new(ms, Uuid::nil());
-            commit(
-                &mut image,
-                &[DeletionPeriod::to_record(&NodeId(node), Some(&period))],
-            );
+        store_option(&mut image, DELETION_GRACE_OPTION, "100");
+        for (node, ms) in [("2", "500"), ("9", "900")] {
+            let own = Record::config(ConfigResourceType::Broker, node, DELETION_GRACE_OPTION, ms);
+            commit(&mut image, &[own]);
         }
         let leader = image
             .topic("after")

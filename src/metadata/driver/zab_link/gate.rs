@@ -10,6 +10,7 @@ use super::credentials::Credentials;
 use super::options::LinkError;
 use crate::zab_settings;
 use dohle_base::config::BrokerConfig;
+use dohle_base::config::scope;
 use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
@@ -33,6 +34,8 @@ pub struct Gate {
     users: PrincipalMapping,
     /// The configured authorizer, or `AllowAll` if every peer must prove the secret.
     authorizer: Authorizer,
+    /// Replaces `authorizer` if the option is missing, and the cluster enforces ACLs.
+    super_users: Option<String>,
 }
 
 #[derive(Debug)]
@@ -69,6 +72,10 @@ impl Gate {
                 true => authorizer::configured(config),
                 false => Authorizer::AllowAll,
             },
+            super_users: Some(config.super_users.clone()).filter(|_| {
+                Credentials::of(config).authorizes_certificates()
+                    && !config.is_set(scope::AUTHORIZER)
+            }),
         })
     }
 
@@ -162,10 +169,16 @@ impl Gate {
             )
         };
         let user = user.map(Principal::user);
+        let authorizer = match &self.super_users {
+            Some(users) if !image.cluster_option(scope::AUTHORIZER).is_empty() => {
+                Authorizer::standard(users, image.cluster_option(scope::ALLOW_EVERYONE) == "true")
+            }
+            _ => self.authorizer.clone(),
+        };
         match &user {
-            _ if !self.authorizer.is_on() => Right::Everybody,
-            Some(user) if may(&self.authorizer.strict(), user) => Right::Granted,
-            Some(user) if may(&self.authorizer, user) => Right::Everybody,
+            _ if !authorizer.is_on() => Right::Everybody,
+            Some(user) if may(&authorizer.strict(), user) => Right::Granted,
+            Some(user) if may(&authorizer, user) => Right::Everybody,
             _ => Right::Refused,
         }
     }

@@ -14,13 +14,13 @@ use super::config_changes::{
 };
 use crate::submit::{message, submit, unexpected};
 use dohle_base::config::ConfigOverrides;
+use dohle_base::config::{TOPIC_OPTIONS, scope};
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::{
     ApiError, Command, ConfigEntry, ReplaceConfigs, ReplaceResourceConfigs, Reply,
 };
 use dohle_controller::delta::ConfigResource;
 use dohle_controller::records::ConfigResourceType;
-use dohle_controller::vetting::options::config_deletes;
 use dohle_data_plane::RequestContext;
 use dohle_security::Operation;
 
@@ -130,6 +130,13 @@ async fn decide(
         }
     }
     Ok(outcomes)
+}
+
+/// Whether a topic config or a dynamic broker config decides what is deleted.
+fn config_deletes(name: &str) -> bool {
+    let option = TOPIC_OPTIONS.iter().find(|option| option.name == name);
+    let default = option.and_then(|option| option.synonyms.first());
+    scope::of_cluster(default.unwrap_or(&name)).is_some_and(|safer| !safer.restricts_clients())
 }
 
 /// The `stored` configs that decide what is deleted, and that the request omits, as `name=value`.

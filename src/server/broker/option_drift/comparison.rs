@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::node_options::NodeOptions;
-use super::{authorities, credentials, first_users, topics, uniform, values, voters};
+use super::{authorities, credentials, first_users, mixed_releases, topics, values, voters};
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
@@ -33,7 +33,7 @@ pub(super) fn compare(inputs: &Inputs<'_>) -> Vec<Difference> {
     found.extend(authorities::rejected_files(&inputs.nodes));
     found.extend(authorities::compare(&inputs.nodes));
     found.extend(values::compare(inputs));
-    found.extend(uniform::compare(inputs));
+    found.extend(mixed_releases::compare(&inputs.nodes));
     found.extend(topics::compare(inputs));
     found.extend(first_users::compare(inputs));
     found

@@ -8,11 +8,12 @@ use uuid::Uuid;
 use super::authorities::Authorities;
 use super::first_users::FirstUser;
 use super::omissions::Setup;
-use super::{credentials, uniform, values};
+use super::{credentials, mixed_releases};
 use crate::registration::is_broker;
 use dohle_base::cold::CollectMap;
 use dohle_base::config::BrokerConfig;
 use dohle_base::config::broker::absolute;
+use dohle_base::config::scope::{self, Values};
 use dohle_base::types::{NodeId, TopicId};
 use dohle_controller::MetadataImage;
 use dohle_service::records::{OpaqueRecord, ServiceRecord};
@@ -37,7 +38,7 @@ pub(crate) struct NodeOptions {
     /// The first log directory, which `kafka-metadata-quorum.sh add-controller` reads.
     #[n(6)]
     pub metadata_dir: String,
-    /// The options of `values.rs` that are set explicitly, and those of `credentials.rs` and `uniform.rs`.
+    /// The entries of `credentials.rs` and `mixed_releases.rs`.
     #[n(7)]
     pub values: BTreeMap<String, String>,
     #[n(8)]
@@ -64,6 +65,9 @@ pub(crate) struct NodeOptions {
     /// When a start has last added to `omitted`, in milliseconds since the epoch.
     #[n(16)]
     pub(super) omitted_at: Option<i64>,
+    /// The scoped options that are set. `None` for a node of the previous release.
+    #[n(17)]
+    pub(super) named: Option<Values>,
 }
 
 impl ServiceRecord for NodeOptions {
@@ -91,9 +95,9 @@ impl NodeOptions {
         let voters = config.ensemble_voters.iter();
         let voters = voters.map(|voter| (NodeId(voter.node), address(&voter.host, voter.port)));
         let dir = config.log_dirs.first().map(|dir| absolute(dir));
-        let mut values = values::explicit(config);
+        let named = scope::named(config);
+        let mut values = mixed_releases::published(&named);
         values.extend(credentials::published(config));
-        values.extend(uniform::published(config));
         Self {
             process: process(incarnation),
             is_broker: is_broker(config),
@@ -112,6 +116,7 @@ impl NodeOptions {
             setup: Some(Setup::of(config)),
             omitted: None,
             omitted_at: None,
+            named: Some(named),
         }
     }
 

@@ -2,10 +2,11 @@
 
 use super::node_options::NodeOptions;
 use super::omissions;
+use dohle_base::config::scope;
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
+use dohle_controller::cluster_options::dynamic;
 use dohle_controller::records::ConfigResourceType;
-use dohle_controller::vetting::options as vetted;
 use dohle_explain::Finding;
 use dohle_explain::suspects::Slip;
 
@@ -28,7 +29,7 @@ fn edge_broker_with_replicas(image: &MetadataImage, id: NodeId) -> Option<Findin
     let replicas = image.load(id).replicas;
     (image.broker(id)?.observes && replicas > 0).then(|| Finding {
         cause: format!("broker {id} has observer.topics, but still has {replicas} replicas"),
-        evidence: vec!["the cluster moves an edge broker's replicas away. Until then, the broker keeps what most other brokers keep".to_owned()],
+        evidence: vec!["the cluster moves an edge broker's replicas away. Until then, the broker applies the cluster's retention".to_owned()],
         next: format!("unless broker {id} is meant to be an edge broker, remove observer.topics, and restart it"),
     })
 }
@@ -42,10 +43,11 @@ fn own_retention(image: &MetadataImage, id: NodeId) -> Vec<Finding> {
     let configs = image.configs(ConfigResourceType::Broker, &id.to_string());
     let may_lead = image.broker(id).is_some_and(|own| !own.observes);
     let names = configs.keys().map(|name| name.as_str());
-    let names = names.filter(|name| may_lead && vetted::deletes(name));
+    let deletes = |name| scope::of_cluster(name).is_some_and(|safer| !safer.restricts_clients());
+    let names = names.filter(|name| may_lead && deletes(*name));
     let finding = |name: &str| {
-        let value = vetted::dynamic(image, id, name)?;
-        let differs = others().any(|other| vetted::dynamic(image, other.id, name) != Some(value));
+        let value = dynamic(image, id, name)?;
+        let differs = others().any(|other| dynamic(image, other.id, name) != Some(value));
         differs.then(|| Finding {
             cause: format!("{name}={value} is set for broker {id}, but not for all brokers"),
             evidence: vec!["a partition keeps only what each of its leaders keeps".to_owned()],

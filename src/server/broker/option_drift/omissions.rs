@@ -8,9 +8,9 @@ use minicbor::{Decode, Encode};
 
 use super::comparison::nodes;
 use super::node_options::NodeOptions;
+use dohle_base::config::scope::{self, canonical};
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::types::{NodeId, TimestampMs, TopicId};
-use dohle_controller::vetting::options as vetted;
 use dohle_explain::{Finding, listed};
 
 const OBSERVER_TOPICS: &str = "observer.topics";
@@ -24,7 +24,7 @@ pub(super) struct Setup {
     /// The names of the static options that are set. Their values may be secret.
     #[n(0)]
     options: BTreeSet<String>,
-    /// The options that can delete data, if they differ from their defaults.
+    /// Always empty. The previous release cannot decode the record without it.
     #[n(1)]
     retention: BTreeMap<String, String>,
     /// The online log directories that have logs, by path.
@@ -43,14 +43,6 @@ pub(super) struct Directory {
     pub has_logs: bool,
 }
 
-/// The name under which `vetting::options` has the retention by time.
-fn canonical(name: &str) -> &str {
-    match name {
-        "log.retention.hours" | "log.retention.minutes" => "log.retention.ms",
-        name => name,
-    }
-}
-
 impl Setup {
     /// The name that the configuration uses for this option.
     fn spelling(&self, name: &str) -> Option<&String> {
@@ -61,16 +53,9 @@ impl Setup {
     pub fn of(config: &BrokerConfig) -> Self {
         let origins = [Origin::File, Origin::Environment, Origin::CommandLine];
         let names = origins.into_iter().flat_map(|origin| config.set_by(origin));
-        let mut retention = vetted::values(config);
-        retention.retain(|name, value| {
-            vetted::deletes(name)
-                && vetted::defaults()
-                    .get(name)
-                    .is_some_and(|default| default != value)
-        });
         Self {
             options: names.map(str::to_owned).collect(),
-            retention,
+            retention: BTreeMap::new(),
             directories: BTreeMap::new(),
             may_lead: config.observer_topics.is_none().then_some(true),
         }
@@ -82,15 +67,10 @@ impl Setup {
         self.directories = used.collect();
     }
 
-    pub fn has_retention(&self) -> bool {
-        !self.retention.is_empty()
-    }
-
     /// The parts that a later process lacks. A directory may have moved, and an offline one is reported as such.
     fn omitted_by(mut self, later: &Self, directories: &[Directory]) -> Option<Self> {
         self.options.retain(|name| later.spelling(name).is_none());
-        self.retention
-            .retain(|name, _| later.spelling(name).is_none());
+        self.retention.clear();
         self.directories.retain(|path, id| {
             let is_same = |dir: &Directory| dir.id.map_or(dir.path == *path, |own| own == *id);
             !directories.iter().any(is_same)
@@ -117,7 +97,6 @@ impl NodeOptions {
         let is_new = before.clone().omitted_by(own, dirs).is_some();
         before.may_lead = before.may_lead.or(earlier.may_lead);
         before.options.extend(earlier.options);
-        before.retention.extend(earlier.retention);
         before.directories.extend(earlier.directories);
         self.omitted = before.omitted_by(own, dirs);
         let since = previous.omitted_at.filter(|_| !is_new).unwrap_or(now.0);
@@ -159,10 +138,12 @@ pub(super) fn notices(id: NodeId, all: &BTreeMap<NodeId, NodeOptions>) -> Vec<Fi
         .collect()
 }
 
-/// An option that no other node sets was probably removed on purpose. The exceptions are a role, which one node may have alone, and a single node's retention.
+/// An option that no other node sets was probably removed on purpose. The exception is a role, which one node may have alone.
+/// An option that the cluster stores still applies, and `values.rs` reports it.
 fn of_options(id: NodeId, omitted: &Setup, all: &BTreeMap<NodeId, NodeOptions>) -> Option<Finding> {
     let mut evidence = BTreeMap::new();
-    for name in &omitted.options {
+    let names = omitted.options.iter();
+    for name in names.filter(|name| scope::of_cluster(canonical(name)).is_none()) {
         let sets = |own: &NodeOptions| own.setup.iter().any(|its| its.spelling(name).is_some());
         let others = Vec::from_iter(all.iter().filter(|(_, own)| sets(own)).map(|(id, _)| id));
         if !others.is_empty() {
@@ -173,10 +154,6 @@ fn of_options(id: NodeId, omitted: &Setup, all: &BTreeMap<NodeId, NodeOptions>) 
                 format!("without {name}, a node is an ordinary broker"),
             );
         }
-    }
-    for (name, value) in omitted.retention.iter().filter(|_| all.len() == 1) {
-        let line = omitted.spelling(name).unwrap_or(name);
-        evidence.insert(line, format!("{name} was {value}, and now has its default"));
     }
     let names = Vec::from_iter(evidence.keys().map(|name| (*name).clone()));
     let drain = match names.iter().any(|name| name == ROLES) {
@@ -227,7 +204,7 @@ mod tests {
     fn a_missing_line_is_named_unless_the_removal_looks_complete() {
         let rack = "broker.rack=a";
         let (roles, hours) = ("process.roles=controller", "log.retention.hours=900");
-        let table: [(&str, &str, &[&str], Option<&str>); 11] = [
+        let table: [(&str, &str, &[&str], Option<&str>); 8] = [
             (rack, "", &["broker.rack=b"], Some("broker.rack")),
             (rack, "", &[""], None),
             (rack, "broker.rack=c", &[rack], None),
@@ -235,10 +212,7 @@ mod tests {
             (roles, "", &[""], Some("process.roles")),
             ("observer.topics=a", "", &[""], Some("observer.topics")),
             (rack, "", &[], None),
-            (hours, "", &[], Some("log.retention.hours")),
-            (hours, "log.retention.hours=168", &[], None),
-            (hours, "log.retention.ms=604800000", &[], None),
-            (hours, "", &[""], None),
+            (hours, "", &[hours], None),
         ];
         for (before, now, others, expected) in table {
             let expected = expected

@@ -12,7 +12,10 @@ use dohle_controller::records::{ConfigRecord, Record};
 use dohle_controller::security_image::{
     ScramRecord, SecurityImage, SecurityRecord, ServerKeyRecord,
 };
-use dohle_controller::testing::{cluster_of, commit, fence, make, registration, run, topic};
+use dohle_controller::static_options::OwnOptions;
+use dohle_controller::testing::{
+    cluster_of, commit, fence, make, publish_options, registration, run, store_option, topic,
+};
 use dohle_zab::{Voter, Voters};
 
 fn config(options: &str) -> BrokerConfig {
@@ -78,10 +81,15 @@ impl Cluster {
         let nodes = configs
             .iter()
             .map(|config| (NodeId(config.node_id), options(config)));
-        let stored = self.image.configs(ConfigResourceType::Broker, "");
+        let mut image = self.image.clone();
+        for config in &configs {
+            let incarnation = registration(config.node_id, None).incarnation;
+            publish_options(&mut image, &OwnOptions::new(config, incarnation));
+        }
+        let stored = image.configs(ConfigResourceType::Broker, "");
         compare(&Inputs {
             config: &configs[0].with_dynamic(stored, &ConfigOverrides::default()),
-            image: &self.image,
+            image: &image,
             voters: &self.voters,
             former_voters: self.former_voters.clone(),
             unregistered: self.unregistered.clone(),
@@ -247,7 +255,7 @@ fn only_a_less_safe_override_of_an_explicit_option_is_reported() {
             "reset",
         ),
         (
-            "ssl.client.auth=required",
+            "listeners=PLAINTEXT://:1 listener.security.protocol.map=PLAINTEXT:SSL inter.broker.listener.name=PLAINTEXT ssl.client.auth=required",
             "1",
             "ssl.client.auth=requested",
             "reset broker/1",
@@ -265,7 +273,7 @@ fn nodes_that_apply_a_less_safe_value_are_reported() {
     let unclean = "unclean.leader.election.enable";
     let mut cluster = Cluster::new("123", &["", &format!("{unclean}=true"), ""]);
     cluster.assert_reports(&[&format!(
-        "~less safe on node 2 => set {unclean}=false on node 2"
+        "~is false for the cluster, but not in the options of node 2 => set {unclean}=false on node 2"
     )]);
     cluster.set_dynamic("", &format!("{unclean}=false"));
     cluster.assert_reports(&[]);
@@ -276,7 +284,7 @@ fn nodes_that_apply_a_less_safe_value_are_reported() {
     let authorizer =
         "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
     Cluster::new("123", &[authorizer, authorizer, ""])
-        .assert_reports(&[&format!("~less safe on node 3 => {authorizer}")]);
+        .assert_reports(&["~is empty for the cluster, but not in the options of nodes 1 and 2 => same new value on all brokers"]);
 }
 
 #[test]
@@ -495,10 +503,10 @@ fn a_rolling_restart_that_omitted_a_broker_is_reported() {
 fn mixed_releases_are_reported() {
     let current = NodeOptions::of(&config(""), Uuid::nil());
     let mut older = current.clone();
-    older.values.remove(uniform::RELEASE);
+    older.values.remove(mixed_releases::RELEASE);
     let compare = |second: &NodeOptions| {
         let nodes = [(NodeId(1), current.clone()), (NodeId(2), second.clone())];
-        uniform::mixed_releases(&nodes.into())
+        mixed_releases::compare(&nodes.into())
     };
     assert_eq!(compare(&current), None);
     let evidence = compare(&older).unwrap().evidence;
@@ -506,7 +514,7 @@ fn mixed_releases_are_reported() {
 }
 
 #[test]
-fn a_difference_in_a_vetted_option_is_reported() {
+fn a_difference_in_a_scoped_option_is_reported() {
     for option in [
         "log.cleanup.policy=compact",
         "log.cleaner.min.compaction.lag.ms=5",
@@ -516,8 +524,19 @@ fn a_difference_in_a_vetted_option_is_reported() {
     ] {
         let (name, _) = option.split_once('=').unwrap();
         let mut cluster = Cluster::new("123", &[option, option, ""]);
-        cluster.assert_reports(&[&format!("~{name} differs => all brokers")]);
-        cluster.set_dynamic("3", option);
+        cluster.assert_reports(&[&format!("~{name} => all brokers")]);
+        cluster.set_dynamic("", option);
         cluster.assert_reports(&[]);
     }
+}
+
+#[test]
+fn a_line_that_all_nodes_have_lost_is_reported() {
+    let mut cluster = Cluster::new("123", &["", "", ""]);
+    store_option(&mut cluster.image, "log.retention.ms", "-1");
+    cluster.assert_reports(&[
+        "log.retention.ms is -1 for the cluster, but not in the options of nodes 1, 2 and 3 => dohle configs set broker log.retention.ms=",
+    ]);
+    cluster.options.fill("log.retention.hours=1".to_owned());
+    cluster.assert_reports(&[]);
 }

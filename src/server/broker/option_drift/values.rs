@@ -1,189 +1,134 @@
-//! Compares the options that protect records or restrict access: with the dynamic configs that override them, and between the nodes.
+//! Compares each scoped option with the dynamic config that overrides it, with the cluster's stored value, and between the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::LazyLock;
 
 use super::comparison::{Inputs, nodes};
 use super::node_options::NodeOptions;
-use dohle_base::cold::CollectMap;
-use dohle_base::config::{BrokerConfig, ConfigOverrides, topic};
+use dohle_base::config::scope::{self, ALLOW_EVERYONE, AUTHORIZER, Safer, Scope};
+use dohle_base::config::{LISTENER_PREFIX, UpdateMode};
 use dohle_base::types::NodeId;
+use dohle_controller::cluster_options::dynamic;
 use dohle_controller::records::ConfigResourceType;
 use dohle_explain::options::{Difference, Subject};
 
 const MIN_ISR: &str = "min.insync.replicas";
-const RETENTION_MS: &str = "log.retention.ms";
 
-/// The values of an option that are safer.
-#[derive(Clone, Copy)]
-enum Safer {
-    True,
-    False,
-    /// A negative value means unlimited.
-    Higher,
-    /// An empty value means unlimited.
-    Lower,
-    NotEmpty,
-    /// `required`, then `requested`.
-    Stricter,
-}
-
-/// The nodes whose value takes effect.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Users {
-    /// The active controller, which any voter may become.
-    Voters,
-    Brokers,
-    /// The brokers that can lead partitions.
-    Leaders,
-}
-
-struct Rule(&'static str, Safer, Users);
-
-const RULES: [Rule; 19] = {
-    use Safer::{False, Higher, Lower, NotEmpty, Stricter, True};
-    use Users::{Brokers, Leaders, Voters};
-    [
-        Rule(MIN_ISR, Higher, Leaders),
-        Rule("log.durable.acks", True, Leaders),
-        Rule("log.quorum.acks", False, Leaders),
-        Rule("unclean.leader.election.enable", False, Voters),
-        Rule("log.flush.interval.messages", Lower, Leaders),
-        Rule("log.flush.interval.ms", Lower, Leaders),
-        Rule(RETENTION_MS, Higher, Leaders),
-        Rule("log.retention.bytes", Higher, Leaders),
-        Rule("transaction.partition.verification.enable", True, Leaders),
-        Rule("default.replication.factor", Higher, Voters),
-        Rule("offsets.topic.replication.factor", Higher, Voters),
-        Rule("transaction.state.log.replication.factor", Higher, Voters),
-        Rule("transaction.state.log.min.isr", Higher, Voters),
-        Rule(
-            "share.coordinator.state.topic.replication.factor",
-            Higher,
-            Voters,
-        ),
-        Rule("share.coordinator.state.topic.min.isr", Higher, Voters),
-        Rule("delete.topic.enable", False, Brokers),
-        Rule("authorizer.class.name", NotEmpty, Brokers),
-        Rule("allow.everyone.if.no.acl.found", False, Brokers),
-        Rule("ssl.client.auth", Stricter, Brokers),
-    ]
-};
-
-pub(super) fn has_rule(name: &str) -> bool {
-    RULES.iter().any(|rule| rule.0 == name)
-}
-
-impl Safer {
-    /// A safer value has a higher rank.
-    fn rank(self, value: &str) -> i64 {
-        let value = value.trim();
-        let is = |word: &str| i64::from(value.eq_ignore_ascii_case(word));
-        let number = value.parse().ok().filter(|number| *number >= 0);
-        match self {
-            Self::True => is("true"),
-            Self::False => is("false"),
-            Self::Higher => number.unwrap_or(i64::MAX),
-            Self::Lower => -number.unwrap_or(i64::MAX),
-            Self::NotEmpty => i64::from(!value.is_empty()),
-            Self::Stricter => 2 * is("required") + is("requested"),
-        }
-    }
-}
-
-fn value(config: &BrokerConfig, name: &str) -> String {
-    match name {
-        RETENTION_MS => topic::resolve(config, &ConfigOverrides::default())
-            .retention_ms
-            .to_string(),
-        _ => config.get(name).unwrap_or_default(),
-    }
-}
-
-/// The static values that an operator has set. Overriding a default is a choice, and contradicts no option.
-pub(super) fn explicit(config: &BrokerConfig) -> BTreeMap<String, String> {
-    let config = config.before_changes();
-    let is_set = |name: &&str| match *name {
-        RETENTION_MS => [RETENTION_MS, "log.retention.minutes", "log.retention.hours"]
-            .iter()
-            .any(|name| config.is_set(name)),
-        name => config.is_set(name),
-    };
-    let names = RULES.iter().map(|Rule(name, ..)| *name).filter(is_set);
-    names
-        .map(|name| (name.to_owned(), value(&config, name)))
-        .collect_map()
+/// A running node to which an option matters.
+struct Setting<'a> {
+    id: NodeId,
+    /// `None` if the line is missing.
+    named: Option<&'a str>,
+    /// False if the node only states an intent, as a broker does with an option of the controller.
+    is_applied: bool,
 }
 
 pub(super) fn compare(inputs: &Inputs<'_>) -> Vec<Difference> {
-    static DEFAULTS: LazyLock<[String; RULES.len()]> = LazyLock::new(|| {
-        let config = BrokerConfig::default();
-        RULES.map(|Rule(name, ..)| value(&config, name))
-    });
+    let named = inputs.nodes.values().flat_map(|own| &own.named);
+    let mut names = BTreeSet::from_iter(named.flat_map(|own| own.keys().map(String::as_str)));
+    names.extend(inputs.image.cluster_option_names());
     let mut found = Vec::new();
-    for (rule, default) in RULES.iter().zip(&*DEFAULTS) {
-        let is_set = |options: &NodeOptions| options.values.contains_key(rule.0);
-        if inputs.nodes.values().any(is_set) {
-            found.extend(overridden(inputs, rule));
-            found.extend(disagreement(inputs, rule, default));
-        }
+    for name in names {
+        let Some(safer) = scope::of(name).safer() else {
+            continue;
+        };
+        let all = inputs.nodes.iter();
+        let all = all.filter_map(|(id, own)| setting(inputs, name, *id, own));
+        let (dynamic, fixed): (Vec<_>, Vec<_>) =
+            all.partition(|own| dynamic(inputs.image, own.id, name).is_some());
+        found.extend(overridden(inputs, name, safer, &dynamic));
+        found.extend(match scope::of_cluster(name) {
+            Some(_) => not_the_clusters(inputs, name, &fixed),
+            None => disagreement(inputs, name, safer, &fixed),
+        });
     }
     found
 }
 
-/// The dynamic config that applies to a node, and its resource in the syntax of `dohle configs`.
-fn dynamic<'a>(inputs: &Inputs<'a>, id: NodeId, name: &str) -> Option<(String, &'a str)> {
-    let of = |broker: &str| {
-        let configs = inputs.image.configs(ConfigResourceType::Broker, broker);
-        configs.get(name).map(|value| value.as_str())
+fn setting<'a>(
+    inputs: &Inputs<'_>,
+    name: &str,
+    id: NodeId,
+    own: &'a NodeOptions,
+) -> Option<Setting<'a>> {
+    let named = own.named.as_ref()?.get(name).map(String::as_str);
+    let may_lead = own.is_broker && !own.has_observer_topics;
+    let (is_applied, states_intent) = match scope::of(name) {
+        Scope::Node => return None,
+        Scope::Controller(_) => (
+            inputs.voters.contains(id) || name == MIN_ISR && may_lead,
+            true,
+        ),
+        // An edge broker has limits of its own, but the same users.
+        Scope::Uniform(_) => (may_lead || own.is_broker && name == "super.users", false),
+        Scope::Cluster(_) => (may_lead, !name.starts_with("log.")),
     };
-    let own = of(&id.to_string()).map(|value| (format!("broker/{id}"), value));
-    own.or_else(|| Some(("broker".to_owned(), of("")?)))
+    let counts = is_applied || states_intent && named.is_some();
+    (counts && has_listener(inputs, id, name)).then_some(Setting {
+        id,
+        named,
+        is_applied,
+    })
 }
 
-/// Whether the broker is already reported as suspect because of this option.
-pub(super) fn is_suspect_for(inputs: &Inputs<'_>, id: NodeId, name: &str) -> bool {
-    let objection = inputs.image.objection(id);
-    // This option has no effect on a broker without the authorizer.
-    let cause = (name == "allow.everyone.if.no.acl.found").then_some("authorizer.class.name");
-    objection.is_some_and(|own| own.names(name) || cause.is_some_and(|cause| own.names(cause)))
-}
-
-fn uses(inputs: &Inputs<'_>, users: Users, id: NodeId, options: &NodeOptions) -> bool {
-    match users {
-        Users::Voters => inputs.voters.contains(id),
-        Users::Brokers => options.is_broker,
-        Users::Leaders => options.is_broker && !options.has_observer_topics,
-    }
-}
-
-/// Whether a node's explicit value states an intent. An operator may expect a broker to apply an option of the controller, but not the reverse.
-fn is_relevant(inputs: &Inputs<'_>, rule: &Rule, id: NodeId, options: &NodeOptions) -> bool {
-    rule.2 == Users::Voters || rule.0 == MIN_ISR || uses(inputs, rule.2, id, options)
+/// False if the option belongs to a listener that the node lacks.
+fn has_listener(inputs: &Inputs<'_>, id: NodeId, name: &str) -> bool {
+    let rest = name.strip_prefix(LISTENER_PREFIX);
+    let Some((listener, _)) = rest.and_then(|rest| rest.split_once('.')) else {
+        return true;
+    };
+    let broker = inputs.image.broker(id).into_iter();
+    let mut endpoints = broker.flat_map(|broker| &broker.endpoints);
+    endpoints.any(|endpoint| endpoint.name.eq_ignore_ascii_case(listener))
 }
 
 fn shown(value: &str) -> &str {
-    if value.is_empty() { "unset" } else { value }
+    if value.is_empty() { "empty" } else { value }
 }
 
-/// One difference for each dynamic config that is less safe than a static value that it overrides.
-fn overridden(inputs: &Inputs<'_>, rule: &Rule) -> Vec<Difference> {
-    let &Rule(name, safer, _) = rule;
-    let active_brokers = inputs.image.brokers().filter(|broker| broker.is_active());
-    let active_brokers = i64::try_from(active_brokers.count()).unwrap_or(i64::MAX);
-    let mut by_config: BTreeMap<(String, &str), Vec<(NodeId, &str)>> = BTreeMap::new();
-    for (id, options) in &inputs.nodes {
-        if let Some((wanted, config)) = options.values.get(name).zip(dynamic(inputs, *id, name))
-            && is_relevant(inputs, rule, *id, options)
-            && safer.rank(config.1) < safer.rank(wanted)
+/// One line for each value in the nodes' options.
+fn evidence<'a>(all: impl Iterator<Item = (NodeId, Option<&'a str>)>) -> Vec<String> {
+    let mut by_value: BTreeMap<&str, BTreeSet<NodeId>> = BTreeMap::new();
+    for (id, named) in all {
+        let value = named.map_or("unset", shown);
+        by_value.entry(value).or_default().insert(id);
+    }
+    let lines = by_value.iter();
+    lines
+        .map(|(value, ids)| format!("{value} on {}", nodes(ids)))
+        .collect()
+}
+
+/// One difference for each dynamic config that is less safe than a static value that it overrides. Overriding a default contradicts no option.
+fn overridden(
+    inputs: &Inputs<'_>,
+    name: &str,
+    safer: Safer,
+    all: &[Setting<'_>],
+) -> Vec<Difference> {
+    let (image, option) = (inputs.image, scope::unprefixed(name));
+    let active_brokers = image.brokers().filter(|broker| broker.is_active()).count();
+    let mut by_config: BTreeMap<(String, &str, &str), Vec<(NodeId, &str)>> = BTreeMap::new();
+    for own in all {
+        if let Some((wanted, stored)) = own.named.zip(dynamic(image, own.id, name))
+            && safer.covers(wanted, stored)
+            && !safer.covers(stored, wanted)
             // With fewer brokers, the remedy would block writes.
-            && (name != MIN_ISR || safer.rank(wanted) <= active_brokers)
+            && (name != MIN_ISR || wanted.parse().is_ok_and(|min: usize| min <= active_brokers))
         {
-            by_config.entry(config).or_default().push((*id, wanted));
+            let configs = image.configs(ConfigResourceType::Broker, &own.id.to_string());
+            let key = [name, option]
+                .into_iter()
+                .find(|key| configs.contains_key(key));
+            let resource = key.map_or("broker".to_owned(), |_| format!("broker/{}", own.id));
+            let set = by_config.entry((resource, key.unwrap_or(name), stored));
+            set.or_default().push((own.id, wanted));
         }
     }
-    let describe = |((resource, stored), set): ((String, &str), Vec<(NodeId, &str)>)| {
-        let (_, wanted) = *set.iter().max_by_key(|(_, value)| safer.rank(value))?;
+    let describe = |((resource, name, stored), set): (
+        (String, &str, &str),
+        Vec<(NodeId, &str)>,
+    )| {
+        let wanted = safest(safer, set.iter().map(|(_, value)| *value))?;
         let setters = set.iter().filter(|(_, value)| *value == wanted);
         let setters = nodes(setters.map(|(id, _)| id));
         let (origin, command) = match name {
@@ -211,50 +156,114 @@ fn overridden(inputs: &Inputs<'_>, rule: &Rule) -> Vec<Difference> {
     by_config.into_iter().filter_map(describe).collect()
 }
 
-/// Nodes that apply a less safe static value than another node has.
-fn disagreement(inputs: &Inputs<'_>, rule: &Rule, default: &str) -> Option<Difference> {
-    let &Rule(name, safer, users) = rule;
-    let mut by_value: BTreeMap<&str, BTreeSet<NodeId>> = BTreeMap::new();
-    let mut applied = Vec::new();
-    for (id, options) in &inputs.nodes {
-        let set = options.values.get(name).map(String::as_str);
-        let is_user = uses(inputs, users, *id, options);
-        let counts = is_user || set.is_some() && is_relevant(inputs, rule, *id, options);
-        if counts && dynamic(inputs, *id, name).is_none() && !is_suspect_for(inputs, *id, name) {
-            let value = set.unwrap_or(default);
-            by_value.entry(value).or_default().insert(*id);
-            applied.extend(is_user.then_some((*id, value)));
-        }
-    }
-    let safest = *by_value.keys().max_by_key(|value| safer.rank(value))?;
-    applied.retain(|(_, value)| safer.rank(value) < safer.rank(safest));
-    if applied.is_empty() {
+/// The value that is at least as safe as all others, if there is one.
+fn safest<'a>(safer: Safer, all: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let all = Vec::from_iter(all);
+    let mut candidates = all.iter().copied();
+    candidates.find(|value| all.iter().all(|other| safer.covers(value, other)))
+}
+
+/// Nodes whose options do not have the value that the cluster applies.
+fn not_the_clusters(inputs: &Inputs<'_>, name: &str, all: &[Setting<'_>]) -> Option<Difference> {
+    let (image, default) = (inputs.image, scope::default(name));
+    let applied = image.cluster_option(name);
+    let deviating = all
+        .iter()
+        .filter(|own| own.named.unwrap_or(default) != applied);
+    let deviating = Vec::from_iter(deviating.map(|own| own.id));
+    if deviating.is_empty() || name == ALLOW_EVERYONE && image.cluster_option(AUTHORIZER).is_empty()
+    {
         return None;
     }
-    let weaker = nodes(applied.iter().map(|(id, _)| id));
-    let values = by_value.iter();
-    let values = values.map(|(value, ids)| format!("{} on {}", shown(value), nodes(ids)));
-    let effect = match users {
-        Users::Voters => "only the active controller's value takes effect",
-        Users::Brokers | Users::Leaders => "each broker applies its own value",
+    let mut files = BTreeMap::from_iter(all.iter().map(|own| (own.id, own.named)));
+    let mut down = Vec::new();
+    for broker in image.brokers().filter(|broker| !broker.observes) {
+        let named = image
+            .static_options(broker.id)
+            .and_then(|own| own.named.get(name));
+        files.entry(broker.id).or_insert(named.map(String::as_str));
+        down.extend((!inputs.running.contains(&broker.id)).then_some(broker.id));
+    }
+    let is_uniform = BTreeSet::from_iter(files.values()).len() == 1;
+    let mut evidence = evidence(files.into_iter());
+    evidence.push(match name {
+        AUTHORIZER if image.has_acls() => "a cluster that has ACLs enforces them, unless the option is explicitly empty",
+        _ => "the cluster stores the option. A missing line does not change it, and a less safe value needs all registered brokers",
+    }.to_owned());
+    if !down.is_empty() {
+        evidence.push(format!(
+            "the options of {} count until a restart or an unregistration",
+            nodes(&down)
+        ));
+    }
+    let spec = dohle_base::config::broker::spec(name);
+    let command = match spec.is_some_and(|spec| spec.update == UpdateMode::ClusterWide) {
+        true => format!(", or run `dohle configs set broker {name}=VALUE`"),
+        false => String::new(),
     };
+    let deviating = nodes(&deviating);
     Some(Difference {
         subject: Subject::Options,
-        may_be_temporary: true,
-        cause: format!("{name} is less safe on {weaker} than on other nodes"),
-        evidence: values.chain([effect.to_owned()]).collect(),
-        next: format!("set {name}={safest} on {weaker}, and restart one node at a time"),
+        may_be_temporary: !is_uniform,
+        cause: format!(
+            "{name} is {} for the cluster, but not in the options of {deviating}",
+            shown(applied)
+        ),
+        evidence,
+        next: format!(
+            "to keep the value, set {name}={applied} on {deviating}. To change it, set the same new value on all brokers, and restart one at a time{command}"
+        ),
     })
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_rule_names_an_option() {
-        for Rule(name, ..) in RULES {
-            assert!(dohle_base::config::broker::spec(name).is_some(), "{name}");
-        }
-    }
+/// Nodes that apply another static value than the others, or a less safe one if the values have an order.
+fn disagreement(
+    inputs: &Inputs<'_>,
+    name: &str,
+    safer: Safer,
+    all: &[Setting<'_>],
+) -> Option<Difference> {
+    // A suspect broker is reported as such.
+    let is_suspect = |id| {
+        inputs
+            .image
+            .objection(id)
+            .is_some_and(|own| own.names(scope::unprefixed(name)))
+    };
+    let all = Vec::from_iter(all.iter().filter(|own| !is_suspect(own.id)));
+    let values = all
+        .iter()
+        .map(|own| own.named.unwrap_or(scope::default(name)));
+    let wanted = safest(safer, values.clone());
+    let weaker = all.iter().zip(values);
+    let weaker = weaker.filter(|(own, value)| {
+        own.is_applied && wanted.is_none_or(|wanted| !safer.covers(value, wanted))
+    });
+    let weaker = Vec::from_iter(weaker.map(|(own, _)| own.id));
+    let (cause, next) = match wanted {
+        _ if weaker.is_empty() => return None,
+        Some(wanted) => (
+            format!(
+                "{name} is less safe on {} than on other nodes",
+                nodes(&weaker)
+            ),
+            format!("set {name}={wanted} on {}", nodes(&weaker)),
+        ),
+        None => (
+            format!("{name} differs between the brokers"),
+            format!("set the same {name} on all brokers"),
+        ),
+    };
+    let mut evidence = evidence(all.iter().map(|own| (own.id, own.named)));
+    evidence.push(match scope::of(name) {
+        Scope::Controller(_) => "only the active controller's value takes effect".to_owned(),
+        _ => "each broker applies its own value".to_owned(),
+    });
+    Some(Difference {
+        subject: Subject::Options,
+        may_be_temporary: true,
+        cause,
+        evidence,
+        next: format!("{next}, and restart one node at a time"),
+    })
 }

@@ -52,15 +52,12 @@ pub(super) fn users_marker(first_log_dir: &Path) -> PathBuf {
     first_log_dir.join(dohle_log::ZAB_DIR).join("http.secured")
 }
 
-/// Records whether only dynamic configs give the node users. The next start serves HTTP before it can read them. Blocks on the disk.
+/// Records whether the node has users. The next start serves HTTP before it can read the dynamic configs and the cluster's stored options. Blocks on the disk.
 pub fn remember_users(config: &BrokerConfig) -> io::Result<()> {
     let Some(marker) = config.log_dirs.first().map(|dir| users_marker(dir)) else {
         return Ok(());
     };
-    match (
-        of(config).has_users && !of(&config.before_changes()).has_users,
-        marker.exists(),
-    ) {
+    match (of(config).has_users, marker.exists()) {
         (true, false) => dohle_base::disk::private::write(&marker, b""),
         (false, true) => std::fs::remove_file(marker),
         _ => Ok(()),

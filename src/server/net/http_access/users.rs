@@ -14,7 +14,7 @@ use dohle_base::config::{BrokerConfig, PAGES};
 use dohle_controller::records;
 use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_security::acl::{AclSet, PatternType, Permission};
-use dohle_security::authorizer::{CLUSTER, Requester};
+use dohle_security::authorizer::{CLUSTER, LiveAuthorizer, Requester};
 use dohle_security::sasl::Mechanism;
 use dohle_security::scram::ScramMechanism;
 use dohle_security::{Authorizer, Operation, Principal, ResourceType};
@@ -81,7 +81,7 @@ pub trait Users: Send + Sync {
 
 /// The users of a running node.
 pub struct NodeUsers {
-    pub authorizer: Authorizer,
+    pub authorizer: Arc<LiveAuthorizer>,
     pub metadata: MetadataHandle,
     pub listeners: Arc<ArcSwap<Secured>>,
     pub config: Arc<ArcSwap<BrokerConfig>>,

@@ -15,8 +15,6 @@ use dohle_base::internal_topics::{self, Layout};
 use dohle_base::types::{AppendOrigin, NodeId, Offset, PartitionId};
 use dohle_controller::command::AlterConfigOp;
 use dohle_controller::records::ConfigResourceType;
-use dohle_controller::vetting::options::AUDIT_RETENTION;
-use dohle_controller::vetting::retention::may_replace;
 use dohle_controller::{Command, ConfigResource, Reply};
 use dohle_node::Node;
 use dohle_protocol::batch_builder::BatchBuilder;
@@ -39,6 +37,7 @@ pub(crate) async fn run(node: Arc<Node>, backlog: Backlog, mut stopping: oneshot
         backlog,
         started: Instant::now(),
         is_configured: false,
+        retention_ms: None,
         is_stopping: false,
     };
     let mut pause = WRITE_INTERVAL;
@@ -76,12 +75,16 @@ struct Writer {
     started: Instant,
     /// Whether this process has applied its options to the topic.
     is_configured: bool,
+    /// The cluster's value at the last write. Another broker's restart can change it.
+    retention_ms: Option<i64>,
     is_stopping: bool,
 }
 
 impl Writer {
     /// Writes the events that are queued at the time of the call. Returns whether that succeeded.
     async fn write_queued(&mut self) -> bool {
+        let retention_ms = self.node.config().audit_log_topic_retention_ms;
+        self.is_configured &= self.retention_ms.replace(retention_ms) == Some(retention_ms);
         let mut remaining = self.backlog.queued_lines();
         while remaining > 0 {
             if self.is_waiting_for_brokers() {
@@ -205,19 +208,13 @@ async fn create(node: &Node) -> Result<(), String> {
     created.map_err(|error| format!("cannot create the topic: {error}"))
 }
 
-/// Applies changed options to the existing topic. A shorter retention needs most brokers. Returns whether that succeeded.
+/// Applies changed options to the existing topic. Returns whether that succeeded.
 async fn configure(node: &Node) -> bool {
     let image = node.metadata();
     let current = image.configs(ConfigResourceType::Topic, AUDIT_TOPIC);
     let mut ops = Vec::new();
     for (name, value) in layout(node).configs {
-        let is_due = current.get(name).is_none_or(|set| {
-            let set = set.as_str();
-            set != value
-                && (name != "retention.ms"
-                    || may_replace(&image, node.id, AUDIT_RETENTION, set, &value))
-        });
-        if is_due {
+        if current.get(name).is_none_or(|set| set.as_str() != value) {
             ops.push(AlterConfigOp::set(name, value));
         }
     }

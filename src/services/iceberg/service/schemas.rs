@@ -197,7 +197,7 @@ impl Guard {
         );
         let may_decode = |subjects: &[String]| {
             schema_access::may_decode(
-                (&node.authorizer, image.security().acls()),
+                (&**node.authorizer, image.security().acls()),
                 topic,
                 subjects,
                 &listed,

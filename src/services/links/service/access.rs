@@ -212,8 +212,12 @@ async fn read_source_access(
         grants, by_hand, ..
     } = &mut found;
     if matches!(grants.first(), Some(Grant::Acl(_))) && !node.authorizer.is_on() {
-        let message =
-            "ACLs are not enforced on this cluster: set authorizer.class.name on every node";
+        let message = match node.config().is_set("authorizer.class.name") {
+            true => "ACLs are not enforced on this cluster, because authorizer.class.name is empty",
+            false => {
+                "copied ACLs turn authorization on in this cluster: set super.users and authorizer.class.name on every node"
+            }
+        };
         by_hand.push(message.to_owned());
     }
     grants.retain(|grant| {

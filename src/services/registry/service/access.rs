@@ -22,7 +22,7 @@ impl Rights {
     pub fn new(node: &Node, caller: Caller) -> Self {
         Self {
             caller,
-            authorizer: node.authorizer.clone(),
+            authorizer: Authorizer::clone(&node.authorizer),
             image: node.metadata(),
         }
     }

@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use dohle_base::state_machine::{Tick, Timers};
-use dohle_controller::deleted_topics::GracePeriod;
 use dohle_controller::delta::TopicDelta;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::{MetadataDelta, MetadataImage, TopicImage};
@@ -51,7 +50,6 @@ impl Wakeup {
         };
         if configured(ConfigResourceType::Broker).next().is_some()
             || delta.service_records::<Purged>().next().is_some()
-            || delta.service_records::<GracePeriod>().next().is_some()
         {
             changes.keys = None;
         }

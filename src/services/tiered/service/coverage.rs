@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::grace::{kept_since, own_period};
+use crate::grace::kept_since;
 use dohle_base::config::topic::resolve;
 use dohle_base::config::{BrokerConfig, TopicConfig};
 use dohle_base::types::{TimestampMs, TopicId};
-use dohle_controller::deleted_topics::{Coverage, GracePeriod};
+use dohle_controller::deleted_topics::{Coverage, backup_period_ms};
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::topics::is_internal;
 use dohle_controller::{MetadataDelta, MetadataImage, TopicDelta, TopicImage};
@@ -55,7 +55,7 @@ fn changed_topics(image: &MetadataImage, delta: &MetadataDelta) -> Vec<TopicId> 
 impl Unrecorded {
     pub(crate) fn on_metadata(&self, node: &Node, image: &MetadataImage, delta: &MetadataDelta) {
         let ids = changed_topics(image, delta);
-        if !ids.is_empty() && own_period(node).or(GracePeriod::longest(image)).is_some() {
+        if !ids.is_empty() && backup_period_ms(image) > 0 {
             self.note(&node.config(), image, ids, node.now());
         }
     }

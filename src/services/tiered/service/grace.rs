@@ -7,13 +7,10 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::kept::periods;
-use crate::options::TieredOptions;
 use crate::store::Store;
 use crate::uploader::{self, Uploader};
-use dohle_base::config::ConfigOverrides;
-use dohle_base::config::topic::resolve;
 use dohle_base::types::{Offset, PartitionId, TimestampMs, TopicId};
-use dohle_controller::deleted_topics::{Coverage, DeletedTopic, GracePeriod};
+use dohle_controller::deleted_topics::{Coverage, DeletedTopic, backup_period_ms};
 use dohle_controller::kept_topics::KeptTopic;
 use dohle_controller::records::services::OpaqueRecord;
 use dohle_controller::tiers::{TierChange, cluster_directory};
@@ -32,43 +29,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The deletion time of a topic whose grace period an operator has ended.
 pub(crate) const PURGED: TimestampMs = TimestampMs(0);
 
-/// This broker's own option. Without a backup, it has no effect.
-pub(crate) fn own_period(node: &Node) -> Option<GracePeriod> {
-    let config = node.config();
-    let options = TieredOptions::of(&config);
-    // The replicas do not have a topic's tiered records.
-    let ms = options
-        .remote_log_backup_grace_ms
-        .max(options.log_deletion_grace_ms);
-    let has_backup =
-        config.remote_log_storage_system_enable && config.remote_log_backup_interval_ms >= 0;
-    (ms > 0 && has_backup).then(|| GracePeriod {
-        ms,
-        compacts_by_default: resolve(&config, &ConfigOverrides::new())
-            .cleanup_policy
-            .compact,
-    })
-}
-
 pub(crate) fn period_ms(node: &Node) -> i64 {
-    let periods = [own_period(node), GracePeriod::longest(&node.metadata())];
-    periods
-        .into_iter()
-        .flatten()
-        .map(|period| period.ms)
-        .max()
-        .unwrap_or(0)
-}
-
-/// Stores this broker's option in the metadata, if it has changed.
-pub(crate) async fn publish_period(node: &Node) {
-    let (image, own) = (node.metadata(), own_period(node));
-    if image.broker(node.id).is_some()
-        && image.service_record(&node.id).ok().flatten() != own
-        && let Err(error) = replace(node, &image, &node.id, own.as_ref()).await
-    {
-        dohle_base::debug!(%error, "failed to publish the grace period; retrying");
-    }
+    backup_period_ms(&node.metadata())
 }
 
 /// Records that were deleted after this time are kept.
@@ -256,20 +218,21 @@ pub(crate) async fn remove_orphans<R: OpaqueRecord<Key = TopicId> + Send + Sync>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dohle_base::types::NodeId;
     use dohle_controller::command::Command;
     use dohle_controller::records::services::ServiceRecord as _;
-    use dohle_controller::testing::{cluster_of, commit, make, run, topic};
+    use dohle_controller::static_options::OwnOptions;
+    use dohle_controller::testing::{
+        cluster_of, commit, make, publish_options, registration, run, topic,
+    };
 
     #[test]
     fn no_image_allows_a_purge_before_the_grace_period_has_ended() {
         let mut image = cluster_of(&[(1, None)]);
-        let period = GracePeriod {
-            ms: 1000,
-            compacts_by_default: true,
-        };
-        let record = GracePeriod::to_record(&NodeId(1), Some(&period));
-        commit(&mut image, &[record]);
+        let options = "remote.log.storage.system.enable=true remote.log.storage.url=s3://a remote.log.backup.grace.ms=1000 log.cleanup.policy=compact";
+        let options = Vec::from_iter(options.split(' ').map(str::to_owned));
+        let config = dohle_base::config::load(None, &options).unwrap();
+        let own = OwnOptions::new(&config, registration(1, None).incarnation);
+        publish_options(&mut image, &own);
         make(&mut image, vec![topic("orders", 1, 1)]);
         let id = image.topic_id("orders").unwrap();
         assert!(!may_purge(&image, id), "before the deletion");

@@ -6,16 +6,16 @@ dohle_base::service_options! {
     /// The typed values of the options of tiered storage.
     pub struct OPTIONS as TieredOptions {
         after "delete.topic.enable" {
-            log_deletion_grace_ms: i64 = "log.deletion.grace.ms" "0" AtLeast(0), Ms, ClusterWide, "How long the replicas keep the files of deleted topics, and of records that DeleteRecords has removed, so that dohle topics restore can restore them. With a backup in the bucket, it is also the minimum of remote.log.backup.grace.ms.";
+            log_deletion_grace_ms: i64 = "log.deletion.grace.ms" "0" AtLeast(0), Ms, ClusterWide, Cluster(Higher), "How long the replicas keep the files of deleted topics, and of records that DeleteRecords has removed, so that dohle topics restore can restore them. With a backup in the bucket, it is also the minimum of remote.log.backup.grace.ms.";
         }
         after "remote.log.storage.request.timeout.ms" {
             remote_log_cache_bytes: i64 = "remote.log.cache.bytes" "1073741824" AtLeast(64 << 20), Bytes, ReadOnly, "The disk space for data downloaded from the remote tier.";
             remote_log_storage_adopted_prefix: Option<String> = "remote.log.storage.adopted.prefix" "" Any, None, ReadOnly, "The prefix of the keys of Kafka's remote segments, relative to remote.log.storage.url. Only dohle import uses it.";
-            remote_log_storage_adopted_delete_enable: bool = "remote.log.storage.adopted.delete.enable" "false" Any, None, ClusterWide, "Whether dohle deletes the objects of an imported Kafka cluster when their records are deleted, including records that were deleted earlier. Kafka cannot be started again afterward.";
+            remote_log_storage_adopted_delete_enable: bool = "remote.log.storage.adopted.delete.enable" "false" Any, None, ClusterWide, Cluster(False), "Whether dohle deletes the objects of an imported Kafka cluster when their records are deleted, including records that were deleted earlier. Kafka cannot be started again afterward.";
             remote_log_cache_dir: Option<String> = "remote.log.cache.dir" "" Any, None, ReadOnly, "The directory for data downloaded from the remote tier. If unset, the data is kept in unnamed files in the log directory with the most free space.";
         }
         after "remote.log.backup.interval.ms" {
-            remote_log_backup_grace_ms: i64 = "remote.log.backup.grace.ms" "0" AtLeast(0), Ms, ClusterWide, "How long the bucket keeps deleted topics, and records that retention or DeleteRecords has removed, so that dohle topics restore can restore them. A lower cluster-wide value also applies to earlier deletions.";
+            remote_log_backup_grace_ms: i64 = "remote.log.backup.grace.ms" "0" AtLeast(0), Ms, ClusterWide, Cluster(Higher), "How long the bucket keeps deleted topics, and records that retention or DeleteRecords has removed, so that dohle topics restore can restore them. A lower cluster-wide value also applies to earlier deletions.";
             remote_log_backup_source_clusters: Vec<String> = "remote.log.backup.source.clusters" "" Any, None, ReadOnly, "The other clusters in the bucket whose backups dohle topics restore --cluster may read, by cluster id or directory. Everyone with Alter on this cluster can then read their topics.";
             remote_log_manager_task_interval_ms: i64 = "remote.log.manager.task.interval.ms" "30000" AtLeast(1), Ms, ReadOnly, "How often a leader looks for segments to upload or expire. dohle does so at least once a second. A replaced segment list stays in the bucket for two intervals.";
             remote_log_owner_heartbeat_interval_ms: i64 = "remote.log.owner.heartbeat.interval.ms" "10000" AtLeast(100), Ms, ReadOnly, "How often the cluster proves in the object store that it is running and owns its objects. After a reboot of all brokers, uploads pause for four intervals.";

@@ -10,9 +10,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::store::Store;
 use dohle_base::cold::join_all;
+use dohle_base::config::scope::STORE;
 use dohle_base::types::NodeId;
 use dohle_controller::tiers::cluster_directory;
-use dohle_controller::vetting::options::STORE;
 use dohle_host::monotonic_clock;
 use dohle_node::Node;
 use dohle_node::peer_requests::{self, PeerHandler, PeerRequest, PeerResponse};

@@ -11,7 +11,7 @@ use crate::location;
 use crate::reader::Reader;
 use crate::store::Store;
 use dohle_base::cold::join_all;
-use dohle_controller::vetting::options::STORE;
+use dohle_base::config::scope::STORE;
 use dohle_controller::vetting::store::{self, StoreCheck};
 use dohle_node::Node;
 use dohle_node::peer_requests::{self, PeerHandler, PeerRequest, PeerResponse};

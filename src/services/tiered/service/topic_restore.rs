@@ -35,7 +35,7 @@ use crate::store::Store;
 use crate::{grace, kept};
 use dohle_base::types::{TimestampMs, TopicId};
 use dohle_controller::deleted_topics::{Coverage, DeletedTopic};
-use dohle_controller::kept_topics::{DeletionPeriod, KeptTopic, Trims};
+use dohle_controller::kept_topics::{KeptTopic, Trims};
 use dohle_controller::lineage::Lineage;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::topic_restore::ClosedTopic;
@@ -190,8 +190,7 @@ impl Restores {
 
     pub(crate) fn on_metadata(&self, image: &MetadataImage, delta: &MetadataDelta) {
         let mut resources = delta.configs.iter();
-        let has_options = resources.any(|resource| resource.kind == ConfigResourceType::Broker)
-            || delta.service_records::<DeletionPeriod>().next().is_some();
+        let has_options = resources.any(|resource| resource.kind == ConfigResourceType::Broker);
         if has_options {
             self.options_changed.notify_one();
         }
@@ -227,7 +226,6 @@ impl Restorer {
         self.store.is_some()
             || periods::is_enabled(node, &image)
             || has_records(&image)
-            || image.has_service_record::<DeletionPeriod>(&node.id)
             || node
                 .partitions
                 .logs()
@@ -361,7 +359,6 @@ impl Restorer {
         let mut checked = TimestampMs(self.node.now().0 - UNCHECKED_MS);
         let unrecorded = &self.shared.unrecorded;
         loop {
-            periods::publish(&self.node).await;
             let (started, now, image) = (Instant::now(), self.node.now(), self.node.metadata());
             let has_work = grace::period_ms(&self.node) > 0
                 || has_records(&image)

@@ -15,7 +15,7 @@ dohle_base::service_options! {
     /// The typed values of the zone service's options.
     pub struct OPTIONS as ZoneOptions {
         after "broker.rack" {
-            zone_bucket_url: Option<String> = "zone.bucket.url" "" NonEmpty, None, ReadOnly, "The object store for topics with replication.transport=bucket, in the format of remote.log.storage.url. If unset, the store of tiered storage is used, if that is enabled. The remote.log.storage.* options supply the endpoint and credentials.";
+            zone_bucket_url: Option<String> = "zone.bucket.url" "" NonEmpty, None, ReadOnly, Uniform(Unordered), "The object store for topics with replication.transport=bucket, in the format of remote.log.storage.url. If unset, the store of tiered storage is used, if that is enabled. The remote.log.storage.* options supply the endpoint and credentials.";
             zone_bucket_interval_ms: i64 = "zone.bucket.interval.ms" "250" Between(1, 10_000), Ms, ClusterWide, "How long a broker gathers batches for one object. A shorter interval lowers the latency and causes more store requests.";
             zone_bucket_object_bytes: i64 = "zone.bucket.object.bytes" "8388608" Between(1024, 64 << 20), Bytes, ClusterWide, "The size at which an object is uploaded before the interval ends. A broker limits it to 1/64 of its memory budget.";
             zone_bucket_timeout_ms: i64 = "zone.bucket.timeout.ms" "1500" Between(10, 60_000), Ms, ClusterWide, "How long the upload and the downloads of an object may take together before its batches are replicated directly.";

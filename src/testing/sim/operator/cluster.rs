@@ -8,7 +8,7 @@ use super::procedures::{Defect, LINES, Line, MachineId};
 use super::runs::Mutation;
 use super::store::{STORE, StoreClient};
 use crate::runner::{count, trace};
-use dohle_base::config::{BrokerConfig, Origin};
+use dohle_base::config::{BrokerConfig, ConfigOverrides, Origin};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, PartitionId};
 use dohle_controller::balance::rebalancer::{Inputs, Rebalancer};
@@ -16,10 +16,10 @@ use dohle_controller::command::{
     AlterPartition, Command, InSyncReplica, PartitionIsr, RegisterBroker, Reply,
 };
 use dohle_controller::records::DirectoryId;
-use dohle_controller::testing::{SETTINGS, cluster_of, fence, registration, run};
+use dohle_controller::static_options::OwnOptions;
+use dohle_controller::testing::{SETTINGS, cluster_of, fence, publish_options, registration, run};
 use dohle_controller::vetting::hand_over::HandOver;
 use dohle_controller::vetting::reachability::{ProbeError, Prober};
-use dohle_controller::vetting::retention::RetentionOptions;
 use dohle_controller::{MetadataImage, PartitionState};
 use dohle_metadata_driver::zab_link::incumbent::{Incumbent, Verdict};
 
@@ -49,11 +49,11 @@ pub(super) struct Process {
     incarnation: Uuid,
     advertised: MachineId,
     config: BrokerConfig,
-    retention: RetentionOptions,
+    options: OwnOptions,
     prober: Prober,
     doubted: BTreeSet<NodeId>,
     has_joined: bool,
-    /// The number of registrations and of partitions at the last publication.
+    /// The number of registrations and of brokers at the last publication.
     published: Option<(u32, usize)>,
 }
 
@@ -69,7 +69,7 @@ pub(super) struct Cluster {
     pub now: u64,
     /// The machines whose processes have exited because their id was taken.
     pub rejected: BTreeSet<MachineId>,
-    /// The automatic moves to a broker with a wrong address or retention.
+    /// The automatic moves to a broker with a wrong address or store.
     pub misplaced: Vec<String>,
     /// Whether the first records are so old that only `Line::new` keeps them.
     pub has_old_records: bool,
@@ -130,7 +130,12 @@ impl Cluster {
                 .map(Some)
                 .contains(&defect);
         let Line { old, new } = LINES[self.line];
-        let config = config_with(&format!("{STORE} {}", if lacks_line { old } else { new }));
+        let edge = match defect {
+            Some(Defect::EdgeFile) => "observer.topics=.*",
+            _ => "",
+        };
+        let lines = if lacks_line { old } else { new };
+        let config = config_with(&format!("node.id={node} {STORE} {edge} {lines}"));
         let store = StoreClient::new(defect != Some(Defect::UnmountedShare), self.now);
         self.machine(at).process = Some(Process {
             node: NodeId(node),
@@ -140,7 +145,7 @@ impl Cluster {
             store,
             incarnation,
             advertised,
-            retention: RetentionOptions::of(&config, incarnation),
+            options: OwnOptions::new(&config, incarnation),
             config,
             prober: Prober::new(NodeId(node)),
             doubted: BTreeSet::new(),
@@ -182,13 +187,17 @@ impl Cluster {
         advertised.is_some() && advertised == self.machine_of(node)
     }
 
-    /// Whether the broker's file has a wrong address or store, or would delete the old records.
+    /// Whether the broker has a wrong address or store.
     pub fn is_misconfigured(&self, node: NodeId) -> bool {
-        self.running(node).is_some_and(|process| {
-            !self.is_reachable(node)
-                || !process.store.is_mounted
-                || process.lacks_line && self.has_old_records
-        })
+        self.running(node)
+            .is_some_and(|process| !self.is_reachable(node) || !process.store.is_mounted)
+    }
+
+    fn publish(&mut self, at: MachineId) {
+        let options = self.process(at).options.clone();
+        if self.mutation != Mutation::TrustEveryBroker {
+            publish_options(&mut self.image, &options);
+        }
     }
 
     pub fn state(&self, partition: PartitionId) -> &PartitionState {
@@ -286,10 +295,7 @@ impl Cluster {
             ..registration(process.node.0, None)
         };
         command.endpoints[0].port = process.advertised as u16;
-        let publication = process.retention.publish(&self.image, process.node);
-        if let Some(command) = publication.filter(|_| self.mutation != Mutation::TrustEveryBroker) {
-            self.submit(command);
-        }
+        self.publish(at);
         let reply = self.submit(Command::RegisterBroker(command));
         assert_eq!(reply, Reply::RegisterBroker(Ok(())));
     }
@@ -301,13 +307,10 @@ impl Cluster {
         let (node, doubted) = (process.node, std::mem::take(&mut process.doubted));
         let probes = process.prober.due(&image, &doubted, now);
         // The driver publishes at intervals. Only a change of the brokers can have an effect.
-        let state = (changes, image.partition_count());
+        let state = (changes, image.brokers().count());
         let is_due = image.is_active(node) && process.published.replace(state) != Some(state);
-        let publication = is_due.then(|| process.retention.publish(&image, node));
-        if let Some(command) = publication.flatten()
-            && self.mutation != Mutation::TrustEveryBroker
-        {
-            self.submit(command);
+        if is_due {
+            self.publish(at);
         }
         for probe in probes {
             let error = ProbeError {
@@ -330,13 +333,11 @@ impl Cluster {
 
     fn deletes_old_records(&self, node: NodeId) -> bool {
         let process = self.running(node).unwrap();
-        let mut config = process.config.clone();
-        for raised in process.retention.shortfalls(&self.image, node) {
-            if self.mutation != Mutation::ApplyOwnRetention {
-                count("raised retentions", 1);
-                let overrides = [(raised.option, raised.applied)].into();
-                config = config.with_node(&overrides);
-            }
+        let (mut config, none) = (process.config.clone(), ConfigOverrides::new());
+        if self.mutation != Mutation::ApplyOwnRetention {
+            let overrides = process.options.overrides(&self.image);
+            count("raised retentions", overrides.len() as u64);
+            config = config.with_stored(&overrides, &none, &none);
         }
         config.log_cleanup_policy.delete
             && (config.log_retention_ms != Some(-1) || config.log_retention_bytes != -1)

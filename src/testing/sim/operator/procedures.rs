@@ -133,6 +133,15 @@ pub(super) fn attempts() -> Vec<Attempt> {
             is_correct: slip == "no slip",
         };
         all.push(attempt("no slip", steps.clone()));
+        // The nodes share one file, or one template.
+        for defect in (0..OMITTABLE).map(Defect::MissingLine) {
+            let with_defect = |step: &Step| match *step {
+                Step::Start(id, _) => Step::Start(id, Some(defect)),
+                step => step,
+            };
+            let changed = steps.iter().map(with_defect).collect();
+            all.push(attempt(&format!("every file has {defect:?}"), changed));
+        }
         for at in 0..steps.len() {
             for (slip, length, replacement) in slips(&steps[at..]) {
                 let mut changed = steps.clone();

@@ -13,9 +13,9 @@ pub(super) enum Mutation {
     None,
     /// A process replaces the connected process with its node id.
     NewestProcessWins,
-    /// Brokers publish no retention, so none is a witness or suspect.
+    /// Brokers publish no options, so none is a witness or suspect.
     TrustEveryBroker,
-    /// A suspect broker that has to lead applies its own retention.
+    /// A broker applies its own retention instead of the cluster's.
     ApplyOwnRetention,
     KeepLeadingWhenUnreachable,
     /// A probe of the object store passes if no other broker responds.
@@ -83,6 +83,11 @@ fn earlier_faults_are_found() {
         (
             ApplyOwnRetention,
             "raise the retention: Stop(4) is skipped",
+            "lost records",
+        ),
+        (
+            ApplyOwnRetention,
+            "full restart: every file has MissingLine(0)",
             "lost records",
         ),
         (

@@ -4,8 +4,8 @@ use super::cluster::Cluster;
 use super::procedures::MachineId;
 use super::runs::Mutation;
 use crate::runner::count;
+use dohle_base::config::scope;
 use dohle_base::state_machine::Tick;
-use dohle_controller::vetting::options;
 use dohle_controller::vetting::store::{self, StoreCheck};
 use dohle_tiered_logic::sharing::{self, Proof, Reader, Verdict};
 
@@ -47,7 +47,7 @@ impl Cluster {
         if self.process(at).store.is_reported {
             return;
         }
-        let readers = sharing::readers(&self.image, node, options::STORE);
+        let readers = sharing::readers(&self.image, node, scope::STORE);
         let finds = |reader| self.store_of(reader).is_some_and(|store| store.is_mounted);
         let (error, others) = ("not found", &Vec::from_iter(readers.iter().map(finds)));
         let check =
@@ -71,7 +71,7 @@ impl Cluster {
             return;
         }
         let (readers, is_mounted) = (
-            sharing::readers(&self.image, node, options::STORE),
+            sharing::readers(&self.image, node, scope::STORE),
             self.process(at).store.is_mounted,
         );
         let read = |reader: &Reader| {

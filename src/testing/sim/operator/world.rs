@@ -241,13 +241,12 @@ impl World {
                 .removed
                 .contains(&(id, broker.directories[0].0.as_u128()));
             let is_at_fault = cluster.is_misconfigured(id) || was_removed;
-            let is_outdated = cluster.running(id).is_some_and(|own| own.lacks_line);
             count("suspect brokers", objection.is_some().into());
             match objection {
                 None | Some(Objection::Unproved) if is_at_fault => {
                     return Err(format!("the slip on broker {id} is not named"));
                 }
-                Some(objection) if !is_at_fault && !is_outdated => {
+                Some(objection) if !is_at_fault => {
                     return Err(format!("an innocent is blamed: {}", objection.cause(id)));
                 }
                 None if attempt.is_correct && image.load(id).replicas == 0 => {

@@ -2,8 +2,6 @@
 //!
 //! Whichever replicas respond, a plan that counts as complete must have every committed record, and so must each replica that would adopt its files.
 
-use uuid::Uuid;
-
 use super::mutation::Mutation as ReplicationMutation;
 use super::node::CrashRemains;
 use super::world::World;
@@ -11,9 +9,8 @@ use crate::runner::{Check, Simulation, count, soak_and_replay};
 use dohle_base::kept_log::KeptKind;
 use dohle_base::types::{NodeId, TimestampMs};
 use dohle_controller::command::Command;
-use dohle_controller::kept_topics::{DeletionPeriod, KeptPartition, KeptTopic};
-use dohle_controller::records::services::ServiceRecord as _;
-use dohle_controller::testing::{commit, run};
+use dohle_controller::kept_topics::{DELETION_GRACE_OPTION, KeptPartition, KeptTopic};
+use dohle_controller::testing::{run, store_option};
 use dohle_tiered_logic::topic_restore::files::{Survey, choose};
 
 const STEPS: u64 = 6_000;
@@ -33,12 +30,8 @@ fn deletion(world: &World) -> Option<KeptPartition> {
         world.cluster.versions.last()?.image.clone(),
         world.cluster.topic(),
     );
-    let period = DeletionPeriod::new(1, Uuid::nil());
-    let broker = image.brokers().next()?.id;
-    commit(
-        &mut image,
-        &[DeletionPeriod::to_record(&broker, Some(&period))],
-    );
+    image.brokers().next()?;
+    store_option(&mut image, DELETION_GRACE_OPTION, "1");
     image.topic_by_id(id)?;
     run(&mut image, Command::DeleteTopics(vec![id]));
     KeptTopic::of(&image, id)?.partitions.pop()

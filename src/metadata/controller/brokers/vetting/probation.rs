@@ -1,19 +1,19 @@
 //! Puts a broker on probation when it registers without replicas, and remembers the log directories of unregistered brokers.
 //!
-//! A broker on probation gets no existing partition, is no witness, and has no say in the retention of the others. The first witness that connects to
+//! A broker on probation gets no existing partition, and is no witness. The first witness that connects to
 //! it ends the probation, unless there is another objection.
 
 use minicbor::{Decode, Encode};
 
 use super::Objection;
-use super::earlier_releases::DescribedOptions;
 use super::reachability::Reachability;
-use super::retention::RetentionOptions;
 use super::store::StoreReport;
 use crate::command::{Command, RegisterBroker};
+use crate::configs::previous_release::RetentionOptions;
 use crate::image::MetadataImage;
 use crate::records::services::{OpaqueRecord, ServiceRecord};
 use crate::records::{DirectoryId, Record};
+use crate::static_options::StaticOptions;
 use dohle_base::types::NodeId;
 
 /// Beyond this number, the oldest removed directories are forgotten.
@@ -85,8 +85,8 @@ fn on_registration(image: &MetadataImage, command: &RegisterBroker) -> Option<Re
     let RemovedDirectories(removed) = stored(image, &()).unwrap_or_default();
     let was_removed =
         existing.is_none() && command.directories.iter().any(|dir| removed.contains(dir));
-    // Brokers of earlier releases would never end the probation.
-    let can_be_proved = image.service_keys::<RetentionOptions>().next().is_some();
+    // Only a broker that has published its options can end the probation.
+    let can_be_proved = image.service_keys::<StaticOptions>().next().is_some();
     let has_something_to_lose = image.partition_count() > 0 && (can_be_proved || was_removed);
     let probation = (is_empty && has_something_to_lose).then_some(Probation { was_removed });
     (probation != before).then(|| Probation::to_record(&command.id, probation.as_ref()))
@@ -113,7 +113,7 @@ fn on_removal(image: &MetadataImage, id: NodeId) -> Vec<Record> {
         removal::<Probation>(image, id),
         removal::<Reachability>(image, id),
         removal::<RetentionOptions>(image, id),
-        removal::<DescribedOptions>(image, id),
+        removal::<StaticOptions>(image, id),
         removal::<StoreReport>(image, id),
     ];
     records.into_iter().flatten().collect()

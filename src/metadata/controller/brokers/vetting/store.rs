@@ -4,12 +4,11 @@
 
 use minicbor::{Decode, Encode};
 
-use super::options::STORE;
 use super::reachability::MAX_ERROR_CHARS;
-use super::retention::RetentionOptions;
 use crate::command::Command;
 use crate::image::MetadataImage;
 use crate::records::services::{OpaqueRecord, ServiceRecord};
+use dohle_base::config::scope::STORE;
 use dohle_base::types::NodeId;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -54,7 +53,7 @@ pub fn failure(image: &MetadataImage, id: NodeId) -> Option<String> {
 }
 
 fn has_store(image: &MetadataImage, id: NodeId) -> bool {
-    let published = image.service_record::<RetentionOptions>(&id).ok().flatten();
+    let published = image.options_of_process(id);
     published.is_some_and(|own| own.has_url(STORE))
 }
 

@@ -4,21 +4,24 @@ use uuid::Uuid;
 
 use super::hand_over::HandOver;
 use super::reachability::{ProbeError, Prober, REPORT_AFTER_MS};
-use super::retention::{RetentionOptions, may_replace};
 use super::*;
 use crate::balance::steps;
 use crate::command::*;
+use crate::static_options::OwnOptions;
 use crate::testing::*;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::PartitionId;
 
-mod history;
 mod stores;
 
 type Options<'a> = &'a [(&'a str, &'a str)];
 
 const KEEP: Options = &[("log.retention.ms", "-1")];
+const TIERED: Options = &[
+    ("remote.log.storage.system.enable", "true"),
+    ("remote.log.storage.url", "s3://a"),
+];
 
 fn broker_at(id: i32, port: u16) -> RegisterBroker {
     let mut command = registration(id, None);
@@ -32,8 +35,10 @@ fn start_as(image: &mut MetadataImage, mut command: RegisterBroker, options: Opt
         config.set_static(name, value, Origin::File).unwrap();
     }
     command.incarnation = Uuid::from_u128(5000 + u128::from(image.applied().0));
-    let own = RetentionOptions::of(&config, command.incarnation);
-    run(image, own.publish(image, command.id).unwrap());
+    command.rack.clone_from(&config.broker_rack);
+    let id = command.id.to_string();
+    config.set_static("node.id", &id, Origin::File).unwrap();
+    publish_options(image, &OwnOptions::new(&config, command.incarnation));
     let reply = run(image, Command::RegisterBroker(command));
     assert_eq!(reply, Reply::RegisterBroker(Ok(())));
 }
@@ -102,15 +107,6 @@ fn hand_over(image: &mut MetadataImage, id: i32) -> bool {
     command.is_some_and(|command| run(image, command) == Reply::Done(Ok(())))
 }
 
-fn applied(image: &MetadataImage, id: i32) -> Vec<String> {
-    let Some(Objection::Deletes(shortfalls)) = image.objection(NodeId(id)) else {
-        return Vec::new();
-    };
-    let all = shortfalls.iter();
-    all.map(|raised| format!("{}={}", raised.option, raised.applied))
-        .collect()
-}
-
 #[test]
 fn a_new_broker_gets_its_share_once_a_witness_has_connected() {
     let mut image = cluster(KEEP);
@@ -124,7 +120,7 @@ fn a_new_broker_gets_its_share_once_a_witness_has_connected() {
 }
 
 #[test]
-fn brokers_of_an_earlier_release_need_and_give_no_proof() {
+fn brokers_without_published_options_need_and_give_no_proof() {
     let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
     partition_of(&mut image, &[1, 2, 3], &[1, 2, 3], 1);
     start(&mut image, 4, &[]);
@@ -203,23 +199,22 @@ fn a_hand_over_is_never_unclean() {
 
 #[test]
 fn a_failover_uses_a_suspect_broker_as_the_last_choice() {
-    let mut image = cluster(KEEP);
+    let mut image = cluster(TIERED);
     start(&mut image, 2, &[]);
-    assert_eq!(applied(&image, 2), ["log.retention.ms=-1"]);
     fence(&mut image, 1);
     assert_eq!(state(&image).leader.0, 3);
     fence(&mut image, 3);
     assert_eq!(state(&image).leader.0, 2);
     assert_eq!(
         label(&image, 2),
-        "retention",
+        "options",
         "stopped brokers keep their say"
     );
 }
 
 #[test]
 fn only_an_operators_preferred_election_chooses_a_suspect_broker() {
-    let mut image = cluster(KEEP);
+    let mut image = cluster(TIERED);
     assert!(reassign(&mut image, &[2, 1, 3], None));
     start(&mut image, 2, &[]);
     run(&mut image, Command::RebalanceLeaders(10));
@@ -233,79 +228,14 @@ fn only_an_operators_preferred_election_chooses_a_suspect_broker() {
 }
 
 #[test]
-fn a_broker_applies_the_retention_of_most_others() {
-    const APPEND_TIME: Options = &[("log.message.timestamp.type", "LogAppendTime")];
-    let table: [(Options, Options, &[&str]); 11] = [
-        (
-            APPEND_TIME,
-            &[],
-            &["log.message.timestamp.type=LogAppendTime"],
-        ),
-        (&[], APPEND_TIME, &["log.message.timestamp.type=CreateTime"]),
-        (
-            &[(options::AUDIT_RETENTION, "-1")],
-            &[],
-            &["audit.log.topic.retention.ms=-1"],
-        ),
-        (
-            &[("log.retention.hours", "1")],
-            &[("log.retention.ms", "3600000")],
-            &[],
-        ),
-        (&[], KEEP, &[]),
-        (
-            &[],
-            &[("log.retention.minutes", "5")],
-            &["log.retention.ms=604800000"],
-        ),
-        (
-            &[],
-            &[("log.retention.bytes", "1000")],
-            &["log.retention.bytes=-1"],
-        ),
-        (
-            &[("log.cleanup.policy", "compact")],
-            &[],
-            &["log.cleanup.policy="],
-        ),
-        (
-            &[],
-            &[("log.cleanup.policy", "delete,compact")],
-            &["log.cleanup.policy=delete"],
-        ),
-        (&[("log.cleanup.policy", "compact,delete")], &[], &[]),
-        (
-            &[("offsets.retention.minutes", "50000")],
-            &[],
-            &["offsets.retention.minutes=50000"],
-        ),
-    ];
-    for (usual, own, expected) in table {
-        let mut image = cluster(usual);
-        start(&mut image, 3, own);
-        assert_eq!(applied(&image, 3), expected, "{own:?}");
-        assert_eq!([1, 2].map(|id| label(&image, id)), ["none"; 2], "{own:?}");
-    }
-}
-
-#[test]
-fn a_rolling_change_of_the_retention_takes_effect_with_half_of_the_others() {
-    let mut image = cluster(KEEP);
-    start(&mut image, 1, &[]);
-    assert_eq!(label(&image, 1), "retention");
-    start(&mut image, 2, &[]);
-    assert!(image.lasting_objections().next().is_none());
-}
-
-#[test]
 fn new_brokers_cannot_outvote_the_old_ones() {
-    let mut image = cluster(KEEP);
+    let mut image = cluster(TIERED);
     (4..=9).for_each(|id| start(&mut image, id, &[]));
     probe(&mut image, &[1, 2, 3, 4, 5], &[]);
-    assert!((4..=9).all(|id| label(&image, id) == "retention"));
+    assert!((4..=9).all(|id| label(&image, id) == "options"));
 }
 
-/// Like `cluster`, but the brokers have published their ceilings.
+/// Like `cluster`, but only broker 1 has a replica, and all have restarted since.
 fn settled(count: i32, options: Options) -> MetadataImage {
     let mut image = cluster_of(&[]);
     (1..=count).for_each(|id| start(&mut image, id, options));
@@ -314,16 +244,9 @@ fn settled(count: i32, options: Options) -> MetadataImage {
     image
 }
 
-/// Like `settled`, but every broker has a replica, and so is not on probation.
-fn restarted_cluster() -> MetadataImage {
-    let mut image = cluster(&[]);
-    (1..=3).for_each(|id| start(&mut image, id, &[]));
-    image
-}
-
 #[test]
 fn a_new_broker_must_set_the_options_that_most_others_have_changed() {
-    const AUTH: &str = "listener.name.plaintext.ssl.client.auth";
+    const RULES: &str = "listener.name.plaintext.ssl.principal.mapping.rules";
     let (rack, timeout) = (("broker.rack", "a"), "transaction.max.timeout.ms");
     let table: [(Options, Options, &str); 8] = [
         (&[rack], &[], "broker.rack"),
@@ -331,10 +254,14 @@ fn a_new_broker_must_set_the_options_that_most_others_have_changed() {
         (&[(timeout, "3600000"), rack], &[rack], timeout),
         (&[(timeout, "3600000")], &[(timeout, "900000")], ""),
         (&[(timeout, "900000")], &[], ""),
-        (&[(AUTH, "required")], &[], "ssl.client.auth"),
         (
-            &[(AUTH, "required")],
-            &[("ssl.client.auth", "required")],
+            &[(RULES, "RULE:^(.*)$/$1/")],
+            &[],
+            "ssl.principal.mapping.rules",
+        ),
+        (
+            &[(RULES, "RULE:^(.*)$/$1/")],
+            &[("ssl.principal.mapping.rules", "DEFAULT")],
             "",
         ),
         (&[("num.io.threads", "1")], &[], ""),
@@ -367,15 +294,6 @@ fn a_new_broker_must_set_the_options_that_most_others_have_changed() {
 }
 
 #[test]
-fn a_broker_compacts_nothing_while_most_others_have_no_cleaner() {
-    for id in [3, 4] {
-        let mut image = settled(3, &[("log.cleaner.enable", "false")]);
-        start(&mut image, id, &[]);
-        assert_eq!(applied(&image, id), ["log.cleaner.enable=false"]);
-    }
-}
-
-#[test]
 fn other_brokers_never_make_an_unchanged_broker_suspect() {
     for line in [
         ("log.retention.hours", "1"),
@@ -395,30 +313,18 @@ fn other_brokers_never_make_an_unchanged_broker_suspect() {
 }
 
 #[test]
-fn a_restart_does_not_end_a_shortfall() {
-    let mut image = settled(2, KEEP);
-    for id in [2, 2, 3, 3] {
-        start(&mut image, id, &[]);
-        assert_eq!(label(&image, id), "retention");
-        start(&mut image, 1, KEEP);
-        assert_eq!(applied(&image, id), ["log.retention.ms=-1"]);
-        start(&mut image, 2, KEEP);
-    }
-}
-
-#[test]
 fn a_broker_that_would_reject_what_the_others_serve_is_suspect() {
-    const TIERED: (&str, &str) = ("remote.log.storage.system.enable", "true");
+    const ON: (&str, &str) = ("remote.log.storage.system.enable", "true");
     const URL: &str = "remote.log.storage.url";
     let (large, store) = (("message.max.bytes", "5000000"), (URL, "s3://a"));
     let table: [(Options, Options, &str); 7] = [
         (&[large], &[], "options"),
         (&[], &[large], "none"),
-        (&[TIERED, store], &[], "options"),
-        (&[TIERED, store], &[store], "options"),
-        (&[TIERED, store], &[TIERED, (URL, "s3://b")], "options"),
-        (&[TIERED, store], &[TIERED, (URL, "s3://a/")], "none"),
-        (&[], &[TIERED, store], "none"),
+        (&[ON, store], &[], "options"),
+        (&[ON, store], &[store], "options"),
+        (&[ON, store], &[ON, (URL, "s3://b")], "options"),
+        (&[ON, store], &[ON, (URL, "s3://a/")], "none"),
+        (&[], &[ON, store], "none"),
     ];
     for (usual, own, expected) in table {
         let mut image = settled(3, usual);
@@ -435,88 +341,20 @@ fn a_broker_that_would_reject_what_the_others_serve_is_suspect() {
 }
 
 #[test]
-fn a_broker_that_a_rolling_restart_omits_keeps_what_the_others_keep() {
-    let table: [(Options, &[&str]); 4] = [
-        (
-            &[("log.cleanup.policy", "compact")],
-            &["log.cleanup.policy="],
-        ),
-        (KEEP, &["log.retention.ms=-1"]),
-        (&[("log.retention.hours", "1")], &[]),
-        (&[("message.max.bytes", "5000000")], &[]),
-    ];
-    for (changed, expected) in table {
-        let mut image = restarted_cluster();
-        start(&mut image, 1, changed);
-        assert_eq!(label(&image, 3), "none", "{changed:?}");
-        for id in [2, 1] {
-            start(&mut image, id, changed);
-            assert_eq!(applied(&image, 3), expected, "{changed:?}");
-            assert_eq!(image.is_suspect(NodeId(3)), !expected.is_empty());
-        }
-        start(&mut image, 3, changed);
-        assert!(image.lasting_objections().next().is_none(), "{changed:?}");
-    }
-}
-
-#[test]
-fn the_retention_outlasts_the_last_old_broker_until_it_is_confirmed() {
-    let mut image = cluster(KEEP);
-    (4..=5).for_each(|id| start(&mut image, id, &[]));
-    for id in 1..=3 {
-        run(&mut image, Command::UnregisterBroker(NodeId(id)));
-    }
-    // Neither a restart nor another new broker is a confirmation.
-    for id in [4, 6] {
-        start(&mut image, id, &[]);
-        probe(&mut image, &[4, 5, id], &[]);
-        assert_eq!(applied(&image, id), ["log.retention.ms=-1"]);
-    }
-    let remedy = image.objection(NodeId(5)).unwrap().remedy(NodeId(5));
-    assert!(remedy.contains("dohle configs set broker log.retention.ms=604800000"));
-    let kind = ConfigResourceType::Broker;
-    commit(
-        &mut image,
-        &[Record::config(kind, "", "log.retention.ms", "604800000")],
-    );
-    assert!(image.lasting_objections().next().is_none());
-}
-
-#[test]
-fn only_most_brokers_shorten_a_shared_retention() {
-    const OPTION: &str = options::AUDIT_RETENTION;
-    let may_shorten = |image: &MetadataImage, id| may_replace(image, NodeId(id), OPTION, "-1", "5");
-    let mut image = cluster(&[(OPTION, "-1")]);
-    for (id, expected) in [(4, false), (1, false), (2, true)] {
-        start(&mut image, id, &[(OPTION, "5")]);
-        assert_eq!(may_shorten(&image, id), expected, "{id}");
-    }
-    let earlier = cluster_of(&[(1, None), (2, None)]);
-    assert!(!may_shorten(&earlier, 1) && may_replace(&earlier, NodeId(1), OPTION, "5", "-1"));
-    assert!(may_shorten(&cluster_of(&[(1, None)]), 1));
-}
-
-#[test]
 fn a_new_broker_must_admit_the_same_clients() {
     const ACLS: (&str, &str) = (
         "authorizer.class.name",
         "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
     );
-    const OPEN: (&str, &str) = ("allow.everyone.if.no.acl.found", "true");
     const SASL: (&str, &str) = ("listeners", "SASL_PLAINTEXT://:9092");
     let mechanisms = |list| ("sasl.enabled.mechanisms", list);
-    let (plain, scram) = (mechanisms("PLAIN"), mechanisms("SCRAM-SHA-256"));
+    let scram = mechanisms("SCRAM-SHA-256");
     let both = mechanisms("SCRAM-SHA-256,PLAIN");
-    let table: [(Options, Options, &str); 9] = [
-        (&[ACLS], &[], "options"),
-        (&[], &[ACLS], "none"),
-        (&[ACLS, OPEN], &[ACLS], "options"),
-        (&[ACLS], &[ACLS, OPEN], "options"),
-        (&[OPEN], &[], "none"),
+    let table: [(Options, Options, &str); 4] = [
+        (&[ACLS], &[], "none"),
         (&[ACLS, ("super.users", "User:a")], &[ACLS], "options"),
-        (&[SASL, scram], &[SASL, plain], "options"),
+        (&[SASL, scram], &[SASL], "options"),
         (&[SASL, scram], &[SASL, both], "none"),
-        (&[scram], &[plain], "none"),
     ];
     for (usual, own, expected) in table {
         let mut image = cluster(usual);
@@ -559,26 +397,6 @@ fn a_new_broker_needs_the_listeners_that_all_others_have_at_their_own_addresses(
         start(&mut image, 1, &[]);
         assert!(image.lasting_objections().next().is_none(), "{ports:?}");
     }
-}
-
-#[test]
-fn a_dynamic_config_is_the_operators_choice() {
-    let mut image = restarted_cluster();
-    let set = |image: &mut MetadataImage, broker: &str, value: &str| {
-        let kind = ConfigResourceType::Broker;
-        commit(
-            image,
-            &[Record::config(kind, broker, "log.retention.ms", value)],
-        );
-    };
-    set(&mut image, "1", "5");
-    assert_eq!(label(&image, 1), "none");
-    set(&mut image, "1", "-1");
-    assert_eq!(label(&image, 3), "none");
-    set(&mut image, "2", "-1");
-    assert_eq!(applied(&image, 3), ["log.retention.ms=-1"]);
-    set(&mut image, "", "5");
-    assert_eq!(label(&image, 3), "none");
 }
 
 #[test]
@@ -641,9 +459,9 @@ fn a_removed_broker_returns_only_by_command_or_with_a_new_disk() {
 
 #[test]
 fn a_snapshot_has_the_same_verdicts() {
-    let mut image = cluster(KEEP);
+    let mut image = cluster(TIERED);
     start(&mut image, 4, &[]);
-    start(&mut image, 5, KEEP);
+    start(&mut image, 5, TIERED);
     probe(&mut image, &[1, 2, 3], &[5]);
     let loaded = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
     assert_eq!(image.lasting_objections().count(), 2);
@@ -671,14 +489,40 @@ fn a_healthy_cluster_sends_no_probes_and_one_failure_is_not_reported() {
 }
 
 #[test]
-fn the_remedy_suggests_a_dynamic_config_only_if_the_option_can_be_one() {
-    for (option, is_dynamic) in [
-        ("log.retention.ms", true),
-        ("offsets.retention.minutes", false),
-    ] {
-        let mut image = cluster(&[]);
-        start(&mut image, 3, &[(option, "1")]);
-        let remedy = image.objection(NodeId(3)).unwrap().remedy(NodeId(3));
-        assert_eq!(remedy.contains("dynamic config"), is_dynamic, "{remedy}");
+fn a_broker_that_a_change_of_the_store_omits_is_suspect() {
+    let mut image = cluster(&[]);
+    for (id, expected) in [(1, "none"), (2, "options"), (3, "none")] {
+        start(&mut image, id, TIERED);
+        assert_eq!(label(&image, 3), expected, "{id}");
     }
+}
+
+/// Stores a node's `node.options`.
+fn publish_role(image: &mut MetadataImage, id: i32, is_broker: bool) {
+    let value = match is_broker {
+        true => "iQH19PSg9GChcGxvZy5yZXRlbnRpb24ubXNiLTGA",
+        false => "iQH09PSg9GChcGxvZy5yZXRlbnRpb24ubXNiLTGA",
+    };
+    let (kind, name) = (
+        ConfigResourceType::Broker,
+        format!("service/node.options/{id}"),
+    );
+    commit(image, &[Record::config(kind, &name, "node.options", value)]);
+}
+
+#[test]
+fn a_dedicated_controller_gets_replicas_only_with_an_explicit_broker_role() {
+    let mut image = cluster(&[]);
+    publish_role(&mut image, 4, false);
+    for _ in 0..2 {
+        start(&mut image, 4, &[]);
+        probe(&mut image, &[1], &[]);
+        let objection = image.objection(NodeId(4));
+        assert_eq!(objection, Some(&Objection::FormerController));
+        assert!(!is_rebalance_due(&image));
+        publish_role(&mut image, 4, true);
+    }
+    start(&mut image, 4, &[("process.roles", "broker,controller")]);
+    probe(&mut image, &[1], &[]);
+    assert!(is_rebalance_due(&image));
 }

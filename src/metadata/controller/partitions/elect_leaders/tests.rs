@@ -120,6 +120,9 @@ fn leaderless_partitions_are_elected_along_with_preferred_elections() {
         unclean_leader_election: true,
         ..SETTINGS
     };
+    assert!(rebalance(&image, &allowed, 0).is_empty());
+    crate::testing::store_option(&mut image, "unclean.leader.election.enable", "true");
+    assert!(rebalance(&image, &SETTINGS, 0).is_empty());
     assert_eq!(rebalance(&image, &allowed, 0).len(), 1);
 }
 

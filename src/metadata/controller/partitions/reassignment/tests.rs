@@ -220,6 +220,7 @@ fn a_cancellation_that_loses_records_is_an_unclean_election() {
         unclean_leader_election: true,
         ..SETTINGS
     };
+    crate::testing::store_option(&mut image, "unclean.leader.election.enable", "true");
     let (records, _) = alter(&image, &cancel, &settings, &Policy::unrestricted());
     let before = image.clone();
     let replayed = commit(&mut image, &records);

@@ -13,6 +13,7 @@ use crate::{ErrorKind, TierError, sealed};
 use dohle_base::cold::CollectMap;
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides, ConfigType, broker_options};
 use dohle_base::types::{LeaderEpoch, ProducerId, TimestampMs, TopicId};
+use dohle_controller::cluster_options::StoredOptions;
 use dohle_controller::configs::defaults::{self, TopicDefaults};
 use dohle_controller::deleted_topics::{GRACE_OPTION, TopicDefinition};
 use dohle_controller::records::ConfigResourceType;
@@ -209,14 +210,25 @@ impl SavedMetadata {
             });
         }
         let mut notes = Vec::new();
+        let saved = self.records.iter().find_map(StoredOptions::from_record);
+        let saved = saved.map(|((), stored)| stored).unwrap_or_default();
+        let mut stored = saved.clone();
         for (key, value) in &original {
             let Some(other) = current.get(key).filter(|other| *other != value) else {
                 continue;
             };
             if FILE_OPTIONS.contains(&key.as_str()) {
-                notes.push(format!(
-                    "the original cluster had {key}={value}, but this node has {other}; set the option on every node before you resume retention"
-                ));
+                let advice = match config.is_set(key) {
+                    true => format!(
+                        "but this node has {other}; set the option on every node before you resume retention"
+                    ),
+                    false => {
+                        "which the new cluster stores; set the option on every node".to_owned()
+                    }
+                };
+                notes.push(format!("the original cluster had {key}={value}, {advice}"));
+                // A backup of an earlier release has no stored options.
+                stored.0.entry(key.clone()).or_insert_with(|| value.clone());
                 continue;
             }
             let inherits = |topic: &&SavedTopic| {
@@ -246,6 +258,10 @@ impl SavedMetadata {
                 .iter()
                 .map(|(id, new)| TopicDefaults::to_record(id, Some(new))),
         );
+        if stored != saved {
+            self.records
+                .push(StoredOptions::to_record(&(), Some(&stored)));
+        }
         notes
     }
 
@@ -416,6 +432,7 @@ mod tests {
             TopicDefaults::of(&image, "own").candidates["retention.ms"],
             "-1"
         );
+        assert_eq!(image.cluster_option("offsets.retention.minutes"), "99");
         assert!(
             notes[0].contains("offsets.retention.minutes=99"),
             "{notes:?}"

@@ -14,7 +14,7 @@ use dohle_base::kept_log::{KeptKind, KeptLog};
 use dohle_base::types::{Offset, PartitionId, TimestampMs, TopicId};
 use dohle_controller::MetadataImage;
 use dohle_controller::command::ApiError;
-use dohle_controller::kept_topics::{DeletionPeriod, KeptTopic, Trims};
+use dohle_controller::kept_topics::{KeptTopic, Trims};
 use dohle_tiered_logic::TierKey;
 use dohle_tiered_logic::backup::manifest::{BackupView, Bounds};
 use dohle_tiered_logic::backup::writer::{Leadership, Outcome, Round};
@@ -64,8 +64,7 @@ impl Backup {
     /// A deleted partition belongs to the first of its in-sync replicas that is running.
     pub(super) fn unsaved(&self, image: &MetadataImage) -> Unsaved {
         let (me, mut unsaved) = (self.node.id, Unsaved::default());
-        let can_copy =
-            |node: &&_| image.is_active(**node) && DeletionPeriod::is_published_by(image, **node);
+        let can_copy = |node: &&_| image.is_active(**node);
         for (id, kept) in image.service_records::<KeptTopic>() {
             let is_own = |index: &PartitionId| {
                 let partition = kept.partition(*index);

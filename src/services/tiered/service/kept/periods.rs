@@ -7,38 +7,29 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::time::{sleep, timeout};
 
-use crate::backup::requests::{BackupRequest, Pause};
 use crate::coverage::Unrecorded;
 use crate::grace;
-use crate::options::TieredOptions;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{NodeId, PartitionId, TopicId};
+use dohle_base::types::{PartitionId, TopicId};
 use dohle_controller::MetadataImage;
 use dohle_controller::command::ApiError;
 use dohle_controller::deleted_topics::{DeletedTopic, GRACE_OPTION, is_restorable};
-use dohle_controller::kept_topics::{
-    DELETION_GRACE_OPTION, DeletionPeriod, KeptTopic, PurgedTopic, Trim, Trims,
-};
+use dohle_controller::kept_topics::{DELETION_GRACE_OPTION, KeptTopic, PurgedTopic, Trim, Trims};
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::records::services::OpaqueRecord;
 use dohle_controller::topics::is_internal;
+use dohle_node::Node;
 use dohle_node::hooks::{DeletionHook, PlannedTrim};
-use dohle_node::{Node, peer_requests};
 use dohle_service::records::replace;
 use dohle_tiered_logic::periods::PeriodRule;
-use dohle_tiered_logic::topic_restore::Restore;
 
-/// The time that other nodes get to publish an option that has just changed.
-const PUBLICATION_TIME: Duration = Duration::from_millis(1500);
+/// The least time that a deletion gets to record its topics' coverage.
+const RECORDING_TIME: Duration = Duration::from_millis(1500);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The limits of release 0.5's last backup, and of its pause.
-const LAST_BACKUP_TIME: Duration = Duration::from_secs(13);
-const PAUSE_MS: i64 = 20_000;
 
-/// The longest `log.deletion.grace.ms` of any broker, or 0.
-pub(crate) fn period_ms(node: &Node, image: &MetadataImage) -> i64 {
-    let own = TieredOptions::of(&node.config()).log_deletion_grace_ms;
-    own.max(DeletionPeriod::longest_ms(image))
+/// The cluster's `log.deletion.grace.ms`.
+pub(crate) fn period_ms(image: &MetadataImage) -> i64 {
+    image.longest_period_ms(DELETION_GRACE_OPTION)
 }
 
 fn rule(node: &Node, image: &MetadataImage, options: &[&str], current_ms: i64) -> PeriodRule {
@@ -56,12 +47,7 @@ fn rule(node: &Node, image: &MetadataImage, options: &[&str], current_ms: i64) -
 }
 
 pub(crate) fn of_files(node: &Node, image: &MetadataImage) -> PeriodRule {
-    rule(
-        node,
-        image,
-        &[DELETION_GRACE_OPTION],
-        period_ms(node, image),
-    )
+    rule(node, image, &[DELETION_GRACE_OPTION], period_ms(image))
 }
 
 pub(crate) fn of_bucket(node: &Node, image: &MetadataImage) -> PeriodRule {
@@ -75,27 +61,7 @@ pub(crate) fn of_bucket(node: &Node, image: &MetadataImage) -> PeriodRule {
 
 /// Whether the cluster has a grace period of either kind.
 pub(crate) fn is_enabled(node: &Node, image: &MetadataImage) -> bool {
-    period_ms(node, image) > 0 || grace::period_ms(node) > 0
-}
-
-/// Stores this node's options in the metadata, if they have changed.
-pub(crate) async fn publish(node: &Node) {
-    grace::publish_period(node).await;
-    let (image, ms) = (
-        node.metadata(),
-        TieredOptions::of(&node.config()).log_deletion_grace_ms,
-    );
-    let mut periods = image.service_records::<DeletionPeriod>();
-    let is_wanted = ms > 0
-        || periods.any(|(id, period)| id != node.id && period.ms > 0 && image.broker(id).is_some())
-        || grace::period_ms(node) > 0;
-    let own = is_wanted.then(|| DeletionPeriod::new(ms, node.metadata.incarnation()));
-    drop(periods);
-    if image.service_record(&node.id).ok().flatten() != own
-        && let Err(error) = replace(node, &image, &node.id, own.as_ref()).await
-    {
-        dohle_base::debug!(%error, "failed to publish the grace period; retrying");
-    }
+    period_ms(image) > 0 || grace::period_ms(node) > 0
 }
 
 /// Changes a record, and repeats that if another broker has changed it meanwhile.
@@ -174,72 +140,16 @@ fn is_in_backup(node: &Node, image: &MetadataImage, id: TopicId) -> bool {
     topic.is_some_and(|topic| is_restorable(image, &node.config(), topic))
 }
 
-/// Whether the active brokers and the active controller all keep files.
-fn are_all_upgraded(node: &Node) -> bool {
-    let image = node.metadata();
-    let brokers = image.brokers().filter(|broker| broker.is_active());
-    let mut nodes = brokers
-        .map(|broker| broker.id)
-        .chain(node.metadata.leader());
-    nodes.all(|id| DeletionPeriod::is_published_by(&image, id))
-}
-
-/// During a rolling upgrade from release 0.5, the leaders back up the topics before their deletion.
-async fn back_up_first(node: &Node, topics: &[TopicId]) {
-    let wait = async {
-        while !are_all_upgraded(node) {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    if timeout(PUBLICATION_TIME, wait).await.is_ok() {
-        return;
-    }
-    let image = node.metadata();
-    let partitions = topics.iter().filter_map(|id| image.topic_by_id(*id));
-    let partitions = partitions.flat_map(|topic| topic.partitions());
-    let leaders: BTreeSet<NodeId> = partitions.map(|(_, state)| state.leader).collect();
-    let request = BackupRequest {
-        runs_round: true,
-        pause: Some(Pause {
-            topic_ids: topics.iter().map(TopicId::to_string).collect(),
-            ms: PAUSE_MS,
-        }),
-    };
-    let mut rounds = Vec::new();
-    for leader in leaders {
-        rounds.push(peer_requests::send(node, leader, &request));
-    }
-    let responses = timeout(LAST_BACKUP_TIME, join_all(rounds)).await;
-    if !responses.is_ok_and(|all| all.into_iter().all(|one| one.is_ok_and(|one| one.value))) {
-        dohle_base::warn!(
-            "deleting a topic without a current backup during an upgrade; its newest records may not be restorable"
-        );
-    }
-}
-
 impl DeletionHook for BeforeDeletion {
     fn before_deletion<'a>(
         &'a self,
         node: &'a Node,
-        topics: &'a [TopicId],
+        _: &'a [TopicId],
         limit: Duration,
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            // The options or the topic's configs may have changed a moment ago. A request with a timeout of 0 needs them too.
-            let published = async { tokio::join!(publish(node), self.0.record(node, None)) };
-            let _ = timeout(limit.max(PUBLICATION_TIME), published).await;
-            let (image, mut covered) = (node.metadata(), topics.to_vec());
-            // A restore has copied and compared the topic that it replaces.
-            let replaced = image.service_records::<Restore>();
-            let replaced = BTreeSet::from_iter(
-                replaced
-                    .filter(|(_, own)| !own.has_ended())
-                    .filter_map(|(_, own)| own.replaces),
-            );
-            covered.retain(|id| is_in_backup(node, &image, *id) && !replaced.contains(id));
-            if !covered.is_empty() {
-                let _ = timeout(limit, back_up_first(node, &covered)).await;
-            }
+            // The topic's configs may have changed a moment ago. A request with a timeout of 0 needs them too.
+            let _ = timeout(limit.max(RECORDING_TIME), self.0.record(node, None)).await;
         })
     }
 
@@ -251,7 +161,7 @@ impl DeletionHook for BeforeDeletion {
     ) -> BoxFuture<'a, Vec<(TopicId, PartitionId)>> {
         Box::pin(async move {
             let (image, now, mut notes) = (node.metadata(), node.now(), Vec::new());
-            let period_ms = period_ms(node, &image);
+            let period_ms = period_ms(&image);
             for (key, offsets) in trims {
                 let partition = node.partitions.by_id(key.0, key.1);
                 let trim = Trim {

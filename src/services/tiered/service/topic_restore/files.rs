@@ -23,9 +23,7 @@ use crate::kept::{periods, requests};
 use dohle_base::kept_log::DAMAGED;
 use dohle_base::types::{NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicId};
 use dohle_controller::MetadataImage;
-use dohle_controller::kept_topics::{
-    DELETION_GRACE_OPTION, DeletionPeriod, KeptPartition, KeptTopic, Trim, Trims,
-};
+use dohle_controller::kept_topics::{DELETION_GRACE_OPTION, KeptPartition, KeptTopic, Trim, Trims};
 use dohle_controller::tiers::cluster_directory;
 use dohle_controller::topic_restore::Holders;
 use dohle_explain::listed;
@@ -249,7 +247,7 @@ impl Restorer {
                 .iter()
                 .map(|own| own.history(&image, source.id, has_tombstones)),
         );
-        let obstacle = self.files_obstacle(&image, restore);
+        let obstacle = Self::files_obstacle(&image, restore);
         let is_empty = histories.iter().all(|own| own.current.is_empty());
         if is_in_bucket && (is_empty || !problems.is_empty() || obstacle.is_some()) {
             return Ok(false);
@@ -307,19 +305,8 @@ impl Restorer {
         Ok(true)
     }
 
-    fn files_obstacle(&self, image: &MetadataImage, restore: &Restore) -> Option<String> {
-        let is_enabled = periods::period_ms(&self.node, image) > 0;
-        let mut active = image
-            .brokers()
-            .filter(|broker| broker.is_active() && is_enabled);
-        if let Some(broker) =
-            active.find(|broker| !DeletionPeriod::is_published_by(image, broker.id))
-        {
-            return Some(format!(
-                "broker {} has just started, or runs an earlier release; retry, or finish the upgrade first",
-                broker.id
-            ));
-        }
+    fn files_obstacle(image: &MetadataImage, restore: &Restore) -> Option<String> {
+        let is_enabled = periods::period_ms(image) > 0;
         let old = image.topic_by_id(restore.replaces?)?;
         let keeps_records = restore.merges || old.id == restore.source.id;
         let mut heads = old

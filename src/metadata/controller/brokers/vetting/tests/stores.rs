@@ -3,11 +3,6 @@
 use super::super::store::{StoreCheck, report};
 use super::*;
 
-const TIERED: Options = &[
-    ("remote.log.storage.system.enable", "true"),
-    ("remote.log.storage.url", "s3://a"),
-];
-
 fn with_new_broker() -> MetadataImage {
     let mut image = cluster(TIERED);
     start(&mut image, 4, TIERED);

@@ -1,0 +1,193 @@
+//! Translates between `cluster_options` and the records in which each node of release 0.6 publishes its own options.
+
+use std::collections::BTreeMap;
+
+use minicbor::{Decode, Encode};
+
+use super::cluster_options::dynamic;
+use super::static_options::StaticOptions;
+use crate::command::Command;
+use crate::deleted_topics::{GRACE_OPTION, backup_period_ms};
+use crate::image::{BrokerRegistration, MetadataImage};
+use crate::kept_topics::DELETION_GRACE_OPTION;
+use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::vetting::probation::Probation;
+use dohle_base::config::scope::{self, STORE, Scope, Values};
+use dohle_base::config::table_options::WAREHOUSE_URL;
+use dohle_base::types::NodeId;
+
+pub(super) const RECORDS: [&str; 4] = [
+    RetentionOptions::NAME,
+    NodeOptions::NAME,
+    DeletionPeriod::NAME,
+    GracePeriod::NAME,
+];
+
+/// Without this record, release 0.6 takes a broker for an even older one.
+#[derive(PartialEq, Encode, Decode)]
+pub(crate) struct RetentionOptions {
+    #[n(0)]
+    process: u64,
+    /// Including the defaults.
+    #[n(1)]
+    values: Values,
+    /// The most that the other brokers have made this one keep.
+    #[n(2)]
+    ceilings: Values,
+    #[n(4)]
+    lacks_roles: Option<bool>,
+    /// The names of further options that are set, and whether each differs from its default.
+    #[n(5)]
+    lines: Option<BTreeMap<String, bool>>,
+}
+
+/// A single node has this record only if it has changed its retention, or has first users.
+#[derive(Encode, Decode)]
+struct NodeOptions {
+    #[n(0)]
+    process: u64,
+    #[n(7)]
+    values: Values,
+}
+
+/// Without this record, release 0.6 assumes that a node keeps no deleted files.
+#[derive(PartialEq, Encode, Decode)]
+struct DeletionPeriod {
+    #[n(0)]
+    ms: i64,
+    #[n(1)]
+    process: u64,
+}
+
+/// The longer of the two grace periods, on a broker that has a backup.
+#[derive(PartialEq, Encode, Decode)]
+struct GracePeriod {
+    #[n(0)]
+    ms: i64,
+    #[n(1)]
+    compacts_by_default: bool,
+}
+
+macro_rules! records {
+    ($($record:ident = $name:literal),*) => {$(
+        impl ServiceRecord for $record {
+            const NAME: &'static str = $name;
+            type Key = NodeId;
+        }
+
+        impl OpaqueRecord for $record {}
+    )*};
+}
+
+records! {
+    RetentionOptions = "broker.retention",
+    NodeOptions = "node.options",
+    DeletionPeriod = "transient.deletion.period",
+    GracePeriod = "transient.grace.period"
+}
+
+fn stored<R: OpaqueRecord<Key = NodeId>>(image: &MetadataImage, id: NodeId) -> Option<R> {
+    image.service_record(&id).ok()?
+}
+
+pub(super) fn is_former_controller(image: &MetadataImage, id: NodeId) -> bool {
+    stored::<RetentionOptions>(image, id).is_some_and(|own| own.lacks_roles.is_some())
+}
+
+/// `None` unless the registered process has written any of the records. A value that equals the default counts as a missing line.
+pub(super) fn static_options(
+    image: &MetadataImage,
+    broker: &BrokerRegistration,
+) -> Option<StaticOptions> {
+    let (id, process) = (broker.id, broker.incarnation.as_u64_pair().1);
+    let retention = stored::<RetentionOptions>(image, id).filter(|own| own.process == process);
+    let node = stored::<NodeOptions>(image, id).filter(|own| own.process == process);
+    let files = stored::<DeletionPeriod>(image, id).filter(|own| own.process == process);
+    if retention.is_none() && node.is_none() && files.is_none() {
+        return None;
+    }
+    let mut named = node.map(|own| own.values).unwrap_or_default();
+    if let Some(own) = retention {
+        named.extend(own.values);
+        // A suspect broker may be the last to apply the values of brokers that were unregistered.
+        let is_new = image.has_service_record::<Probation>(&id);
+        let ceilings = own.ceilings.into_iter();
+        named.extend(ceilings.filter(|(name, _)| is_new && scope::of_cluster(name).is_some()));
+        for (name, is_changed) in own.lines.unwrap_or_default() {
+            if is_changed && scope::of_cluster(&name).is_none() {
+                named.entry(name).or_insert_with(|| scope::SET.to_owned());
+            }
+        }
+    }
+    let files_ms = files.map_or(0, |own| own.ms);
+    let bucket_ms = stored::<GracePeriod>(image, id).map(|own| own.ms);
+    for (option, ms) in [
+        (DELETION_GRACE_OPTION, Some(files_ms).filter(|ms| *ms > 0)),
+        (GRACE_OPTION, bucket_ms.filter(|ms| *ms > files_ms)),
+    ] {
+        // These records include the dynamic configs.
+        let ms = ms.filter(|_| dynamic(image, id, option).is_none());
+        named.extend(ms.map(|ms| (option.to_owned(), ms.to_string())));
+    }
+    named.retain(|name, value| scope::of(name) != Scope::Node && value != scope::default(name));
+    Some(StaticOptions {
+        process,
+        named,
+        has_backup: bucket_ms.is_some(),
+        is_former_controller: is_former_controller(image, id),
+    })
+}
+
+/// The commands that show the cluster's values to release 0.6, as those of this node.
+pub(super) fn commands(
+    image: &MetadataImage,
+    id: NodeId,
+    own: &StaticOptions,
+    is_broker: bool,
+) -> Vec<Command> {
+    fn replace<R: OpaqueRecord<Key = NodeId> + PartialEq>(
+        image: &MetadataImage,
+        id: NodeId,
+        new: Option<&R>,
+    ) -> Option<Command> {
+        (stored::<R>(image, id).as_ref() != new).then(|| image.replace_service_record(&id, new))
+    }
+    let (process, ms) = (own.process, image.longest_period_ms(DELETION_GRACE_OPTION));
+    let bucket = GracePeriod {
+        ms: backup_period_ms(image),
+        compacts_by_default: image.compacts_by_default(),
+    };
+    let files = (ms > 0 || bucket.ms > 0).then_some(DeletionPeriod { ms, process });
+    let mut commands = Vec::from_iter(replace(image, id, files.as_ref()));
+    if !is_broker {
+        return commands;
+    }
+    let bucket = Some(bucket).filter(|bucket| bucket.ms > 0 && own.has_backup);
+    commands.extend(replace(image, id, bucket.as_ref()));
+    let shared = scope::cluster_options().map(|name| (name, image.cluster_option(name)));
+    let all = shared.chain([STORE, WAREHOUSE_URL].map(|name| (name, own.value(name))));
+    let values = Values::from_iter(all.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    let retention = RetentionOptions {
+        process,
+        ceilings: values.clone(),
+        values,
+        lacks_roles: own.is_former_controller.then_some(true),
+        lines: None,
+    };
+    commands.extend(replace(image, id, Some(&retention)));
+    commands
+}
+
+#[cfg(test)]
+impl RetentionOptions {
+    pub(super) fn of(incarnation: uuid::Uuid, values: &[(&str, &str)]) -> Self {
+        let owned = |&(name, value): &(&str, &str)| (name.to_owned(), value.to_owned());
+        Self {
+            process: incarnation.as_u64_pair().1,
+            values: values.iter().map(owned).collect(),
+            ceilings: Values::new(),
+            lacks_roles: None,
+            lines: None,
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Reports an upgrade or a rollback that has omitted a node.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::comparison::nodes;
+use super::node_options::NodeOptions;
+use dohle_base::config::scope::Values;
+use dohle_base::types::NodeId;
+use dohle_explain::options::{Difference, Subject};
+
+pub(super) const RELEASE: &str = "release";
+
+/// The entries for `NodeOptions::values`. The previous release looks for a node's options there, and abbreviates the replica selector.
+pub(super) fn published(named: &Values) -> Values {
+    let mut values = named.clone();
+    values.remove("replica.selector.class");
+    values.insert(RELEASE.to_owned(), env!("CARGO_PKG_VERSION").to_owned());
+    values
+}
+
+pub(super) fn compare(options: &BTreeMap<NodeId, NodeOptions>) -> Option<Difference> {
+    let mut by_release: BTreeMap<&str, BTreeSet<NodeId>> = BTreeMap::new();
+    for (id, own) in options {
+        let release = own.values.get(RELEASE).map(String::as_str);
+        let release = release.unwrap_or("an earlier release");
+        by_release.entry(release).or_default().insert(*id);
+    }
+    let evidence = by_release
+        .iter()
+        .map(|(release, ids)| format!("{release} on {}", nodes(ids)));
+    (by_release.len() > 1).then(|| Difference {
+        subject: Subject::Options,
+        may_be_temporary: true,
+        cause: "the nodes run different releases".to_owned(),
+        evidence: evidence.collect(),
+        next: "finish the upgrade or the rollback, and restart one node at a time".to_owned(),
+    })
+}
