@@ -412,6 +412,23 @@ fn explain_names_a_producer_that_still_writes_to_the_source_of_a_promoted_topic(
     target.run("explain orders", "from offset 1 onward");
 }
 
+#[test]
+fn acls_that_a_link_copies_are_enforced_without_the_authorizer_option() {
+    let open = "allow.everyone.if.no.acl.found=true";
+    let source = BrokerProcess::start(&format!(
+        "{open} authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer"
+    ));
+    let target = BrokerProcess::start(open);
+    source.run("acls deny User:ANONYMOUS all topic/salaries", "");
+    let mut command = Command::new(BINARY);
+    command.args(["link", "create", "old", "--from", &source.kafka]);
+    command.args(["--set", &format!("http.listen={}", target.http)]);
+    printed(command.current_dir(target.dir.path()));
+
+    await_output(&target, "acls list", "salaries");
+    await_output(&target, "explain", "a cluster that has ACLs enforces them");
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn a_new_broker_that_cannot_read_the_tiered_segments_is_suspect() {

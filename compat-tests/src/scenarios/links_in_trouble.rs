@@ -373,7 +373,7 @@ fn secured() -> Result<()> {
         "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "super.users=User:ANONYMOUS",
     ])?;
-    let new = Broker::start(&FEW)?;
+    let new = Broker::start(&[FEW[0], FEW[1], "super.users=User:ANONYMOUS"])?;
     for words in [
         "topics create a",
         "produce a 0 1 2",

@@ -134,7 +134,11 @@ impl RecoveredNode {
     }
 
     fn is_open_without_acls(&self) -> bool {
-        let stored = self.history.draft.image.cluster_option(dohle_base::config::scope::AUTHORIZER);
+        let stored = self
+            .history
+            .draft
+            .image
+            .cluster_option(dohle_base::config::scope::AUTHORIZER);
         (self.config.authorizer_class_name == AuthorizerClass::Standard || !stored.is_empty())
             && self.config.allow_everyone_if_no_acl_found
     }
