@@ -364,7 +364,8 @@ fn scram_cluster() -> Result<()> {
     allow(first, "read", "group/*")?;
     allow(first, "describe,describe-configs", "cluster")?;
     write(&first.address, "t", -1, &values("first", 5))?;
-    let (new, file) = (Broker::start(&SMALL)?, tempfile::NamedTempFile::new()?);
+    let options = [SMALL[0], SMALL[1], "super.users=User:ANONYMOUS"];
+    let (new, file) = (Broker::start(&options)?, tempfile::NamedTempFile::new()?);
     fs::write(&file, login(&bootstrap))?;
     let path = file.path().display();
     link(

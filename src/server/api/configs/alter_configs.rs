@@ -13,8 +13,7 @@ use super::config_changes::{
     split,
 };
 use crate::submit::{message, submit, unexpected};
-use dohle_base::config::ConfigOverrides;
-use dohle_base::config::{TOPIC_OPTIONS, scope};
+use dohle_base::config::{ConfigOverrides, TOPIC_OPTIONS, scope};
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::{
     ApiError, Command, ConfigEntry, ReplaceConfigs, ReplaceResourceConfigs, Reply,
