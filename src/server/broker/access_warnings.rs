@@ -163,7 +163,7 @@ fn without_authorizer(config: &BrokerConfig) -> Option<Mistake> {
         _ => "super.users",
     };
     let text = format!(
-        "{option}: has no effect because authorizer.class.name is not set, so every client has full access: set \
+        "{option}: has no effect because authorizer.class.name is not set, so every client has full access unless the cluster has ACLs: set \
          authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer, or remove {option}"
     );
     let prevents_start =
