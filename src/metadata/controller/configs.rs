@@ -205,10 +205,8 @@ fn change(
             continue;
         }
         check_min_insync_replicas(image, resource, &key, value.as_deref())?;
-        if resource.kind == ConfigResourceType::Broker && key == MIN_INSYNC_REPLICAS {
-            records.push(crate::topics::replication::on_minimum_changed(
-                value.is_some(),
-            ));
+        if resource.kind == ConfigResourceType::Broker && key.as_str() == MIN_INSYNC_REPLICAS {
+            records.push(topics::replication::on_minimum_changed(value.is_some()));
         }
         match &value {
             Some(value) => overrides.insert(&key, value.clone()),

@@ -115,7 +115,7 @@ fn raise_minimum(image: &MetadataImage, topic: &TopicImage) -> Vec<Record> {
     defaults.inherit(MIN_INSYNC_REPLICAS, &value);
     defaults.follows_replicas = Some(true);
     vec![
-        Record::topic_config(&topic.name, MIN_INSYNC_REPLICAS, value),
+        Record::topic_config(&*topic.name, MIN_INSYNC_REPLICAS, value),
         TopicDefaults::to_record(&topic.id, Some(&defaults)),
     ]
 }
@@ -198,7 +198,7 @@ fn changes<'a>(
         let mut states = image
             .topic(name)
             .into_iter()
-            .flat_map(TopicImage::partitions);
+            .flat_map(|topic| topic.partitions());
         states.all(|(_, state)| {
             !state.is_reassigned() && state.replicas.len() >= usize::from(count.unsigned_abs())
         })

@@ -82,9 +82,9 @@ fn unflushed_records_are_never_acknowledged() {
 
 #[test]
 fn committed_records_are_truncated_only_after_they_were_copied() {
-    use dohle_base::disk::fault::{ENOSPC, FaultyStorage, Op};
-    let storage = Arc::new(FaultyStorage::new(Arc::new(
-        dohle_base::disk::MemStorage::default(),
+    use dohle_base::disk::fault::{ENOSPC, FaultStorage, Op};
+    let storage = Arc::new(FaultStorage::new(Arc::new(
+        dohle_base::disk::memory::MemStorage::default(),
     )));
     let follower = crate::tests::read_committed::partition_on(storage.clone(), "t", &[]);
     let epoch = LeaderEpoch(1);
