@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
-use dohle_testkit::process::output_with_input;
+use dohle_testkit::process::{has_completed, output_with_input};
 use dohle_testkit::wait;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -64,7 +64,7 @@ impl Asker {
         let out = String::from_utf8(ended.stdout)?;
         let error = String::from_utf8_lossy(&ended.stderr);
         ensure!(
-            dohle_testkit::process::has_completed(&command, ended.status),
+            has_completed(&command, ended.status),
             "{words}: {out}{error}"
         );
         Ok(out)

@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use dohle_testkit::process::{Process, log_tail};
+use dohle_testkit::process::{Process, has_completed, log_tail};
 use dohle_testkit::wait;
 use rustix::process::Signal;
 use serde_json::json;
@@ -208,8 +208,7 @@ pub fn run(binary: &Path, dir: &Path, line: &str, within: Duration) -> Result<Ou
         .open(dir.join("commands.log"))?;
     writeln!(log, "{text}({:.1?})", started.elapsed())?;
     Ok(Output {
-        succeeded: status
-            .is_ok_and(|status| dohle_testkit::process::has_completed(&command, status)),
+        succeeded: status.is_ok_and(|status| has_completed(&command, status)),
         text,
     })
 }

@@ -117,7 +117,7 @@ pub fn output_with_input(command: &mut Command, input: &[u8]) -> Result<Output> 
 }
 
 /// Whether the command has done its job. `dohle explain` exits with 3 if it has found a problem.
-pub fn has_completed(command: &Command, status: std::process::ExitStatus) -> bool {
+pub fn has_completed(command: &Command, status: ExitStatus) -> bool {
     let is_diagnosis = command.get_args().any(|word| word == "explain");
     status.success() || (is_diagnosis && status.code() == Some(3))
 }

@@ -1,7 +1,6 @@
 //! The rules for loading `declared.users`, `declared.acls` and `declared.quotas`. An entry that is lost while loading would be deleted from the
 //! cluster, so these options are checked more strictly than others. `server/broker/declared_access/` parses the entries.
 
-use super::BrokerConfig;
 use super::environment::option_of;
 use super::load::ConfigError;
 use super::stray_secrets::looks_like_an_option;
