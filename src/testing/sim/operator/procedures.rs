@@ -140,7 +140,9 @@ pub(super) fn attempts() -> Vec<Attempt> {
                 step => step,
             };
             let changed = steps.iter().map(with_defect).collect();
-            all.push(attempt(&format!("every file has {defect:?}"), changed));
+            let shared = attempt(&format!("every file has {defect:?}"), changed);
+            // A line that no process has ever had protects nothing.
+            all.extend(Some(shared).filter(|shared| !shared.changes_files()));
         }
         for at in 0..steps.len() {
             for (slip, length, replacement) in slips(&steps[at..]) {
