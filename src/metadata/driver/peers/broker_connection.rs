@@ -183,7 +183,7 @@ impl Enter for Server {
                 )
             })?;
             let mut entry = Entry(connection);
-            let entered = entry.enter(self.me, &self.keys, found, &self.image);
+            let entered = entry.enter(self.me, &self.keys, found);
             Ok(entered.await?)
         })
     }
