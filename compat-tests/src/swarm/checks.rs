@@ -454,7 +454,6 @@ pub fn problems(shared: &Shared, output: &str) -> Vec<String> {
         .iter()
         .filter(|finding| !is_left_by_outage(finding["evidence"].to_string()))
         .filter_map(|finding| finding["cause"].as_str())
-        .filter(|cause| !(has_new_disks && cause.contains("has started with other disks")))
         .filter(|cause| !(has_new_disks && cause.contains("has started without the log directory")))
         .filter(|cause| !(has_loss && cause.contains("the backup has records that were lost")))
         .filter(|cause| !(shared.has(Feature::OldClient) && cause.starts_with("old clients use")))

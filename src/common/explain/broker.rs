@@ -60,21 +60,21 @@ pub fn explain(facts: &BrokerFacts) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(facts.health.as_ref().and_then(without_quorum));
     findings.extend(absent(facts));
-    if facts.state == State::Alive && facts.lacking > 0 {
-        let BrokerFacts {
-            id, holds, lacking, ..
-        } = facts;
+    let health = facts.health.as_ref();
+    // An offline replica is outside the ISR too, but waiting does not help it.
+    let lacking = (facts.lacking).saturating_sub(health.map_or(0, |health| health.offline));
+    if facts.state == State::Alive && lacking > 0 {
+        let BrokerFacts { id, holds, .. } = facts;
         findings.push(Finding {
             cause: format!("broker {id} is lagging on {lacking} of its {holds} replicas"),
             evidence: vec![format!("these replicas are out of the ISR; partitions led by the broker: {}", facts.leads)],
             next: format!("wait for the replicas to catch up and rejoin the ISR; if they never do, the broker's disk or network is too slow, or it cannot reach the leaders' advertised addresses. {OTHER_CAUSES}"),
         });
     }
-    let health = facts.health.as_ref();
     findings.extend(health.filter(|health| health.offline > 0).map(|health| Finding {
         cause: format!("broker {} cannot use the logs of {} of its partitions", facts.id, health.offline),
         evidence: Vec::new(),
-        next: "check the broker's log for the partitions and the cause: a failed disk, or a conflicting directory".to_owned(),
+        next: "check the broker's log for the partitions and the cause: a failed disk, a volume that is not mounted, or a conflicting directory".to_owned(),
     }));
     findings.extend(health.and_then(|health| slow(facts.id, &health.produce)));
     findings
@@ -237,6 +237,7 @@ mod tests {
         };
         let mut offline = stages(0.1, 3.0, 0.0, 2.0);
         offline.health.as_mut().unwrap().offline = 2;
+        offline.lacking = 2;
         let mut cut_off = stages(0.1, 900.0, 0.0, 2.0);
         cut_off.health.as_mut().unwrap().cut_off = Some(Vec::new());
         let table = [

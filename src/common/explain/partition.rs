@@ -126,6 +126,14 @@ fn without_leader(facts: &PartitionFacts) -> Finding {
     let reason = causes.join(", while ");
     // Join the remedies with "or", because one replica with all records is enough for an election.
     let mut next = format!("{}; no records will be lost", remedies.join(", or "));
+    if let [id] = *whole.as_slice()
+        && others.is_empty()
+        && facts.replicas.iter().all(|id| facts.alive.contains(id))
+    {
+        next += &format!(
+            ". If the disk is permanently lost, `dohle brokers replace {id} --with {id} --accept-data-loss` restarts the partition without its records"
+        );
+    }
     if !others.is_empty() {
         evidence.push(format!("records are missing on {}", brokers(&others)));
         next += &format!(
@@ -228,7 +236,14 @@ mod tests {
         refused.refusal = Some("KAFKA_STORAGE_ERROR".to_owned());
         let mut only_disk = facts(None, &[1], &[1, 2, 3]);
         only_disk.offline = vec![1];
+        let mut only_replica = only_disk.clone();
+        only_replica.replicas = vec![1];
         let table = [
+            (
+                only_replica,
+                "t-3 has no leader: only broker 1 has all of its records, and the log directory",
+                "`dohle brokers replace 1 --with 1 --accept-data-loss`",
+            ),
             (
                 only_disk,
                 "t-3 has no leader: only broker 1 has all of its records, and the log directory",

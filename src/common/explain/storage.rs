@@ -17,8 +17,6 @@ pub struct Report {
     pub accepted_losses: Vec<String>,
     /// Some of the compacted partitions that the broker has copied again.
     pub old_copies: Vec<String>,
-    /// If the broker has started with none of its previous log directories: some of the partitions whose only replica was there.
-    pub left_on_other_disks: Vec<String>,
 }
 
 /// Why a stray still exists.
@@ -62,17 +60,9 @@ pub fn add(answer: &mut Answer, broker: i32, report: &Report) {
     }
     for dir in &report.accepted_losses {
         answer.findings.push(Finding {
-            cause: format!("broker {broker} has started without a lost journal file or partition directory in {dir}"),
+            cause: format!("broker {broker} has started with lost or old files in {dir}"),
             evidence: vec!["an operator accepted the loss with the file accept-lost-records".to_owned()],
             next: "replicated partitions recover by themselves. Check the partitions that have one replica for missing records; the broker's log names the file".to_owned(),
-        });
-    }
-    if !report.left_on_other_disks.is_empty() {
-        answer.findings.push(Finding {
-            cause: format!("broker {broker} has started with other disks than before, and has the only replica of some partitions"),
-            evidence: vec![format!("the records that it wrote to its previous disks are missing from {}", listed(&report.left_on_other_disks))],
-            next: "if a volume was not mounted, stop the broker before producers write to these partitions, and mount it. Records that were written meanwhile \
-                   stay in the directory below the mount point; see `dohle log adopt --help`".to_owned(),
         });
     }
     if !report.old_copies.is_empty() {

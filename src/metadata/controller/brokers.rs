@@ -72,12 +72,15 @@ pub fn register(
     let mut after = image.clone();
     replay_on_scratch(&mut after, &records);
     let before = existing.map_or(&[][..], |existing| existing.directories.as_slice());
+    if let Some(missing) = before.iter().find(|dir| !command.directories.contains(dir)) {
+        let assigned = directories::assign_last_copies(&after, command.id, *missing);
+        replay_on_scratch(&mut after, &assigned);
+        records.extend(assigned);
+    }
+    let past = PreviousIncarnation::of(existing.map(Arc::as_ref), command);
     let event = match before.iter().any(|dir| command.directories.contains(dir)) {
-        true => Event::Restarted(
-            command.id,
-            PreviousIncarnation::of(existing.map(Arc::as_ref), command),
-        ),
-        false => Event::Emptied(command.id),
+        true => Event::Restarted(command.id, past),
+        false => Event::Emptied(command.id, past),
     };
     records.extend(on_event(&after, event, settings));
     Ok(records)

@@ -2,12 +2,16 @@
 //!
 //! A partition that was deleted or moved off the broker is skipped, because the assignment was valid when the broker sent it. A replica
 //! assigned to an offline directory loses leadership. A replica that was reported lost and is found again may lead again.
+//!
+//! A broker with one directory reports no assignments. If it restarts without that directory, the controller assigns the replicas that partitions
+//! depend on, so that they are offline instead of empty.
 
 use crate::brokers::check_epoch;
 use crate::command::{ApiError, AssignReplicasToDirs, DirectoryAssignment};
 use crate::decide::Settings;
 use crate::image::MetadataImage;
-use crate::partitions::elections::{Event, on_partition};
+use crate::image::topic_image::PartitionState;
+use crate::partitions::elections::{Event, is_last_copy, on_partition};
 use crate::records::{DirectoryId, PartitionChangeRecord, Record};
 use dohle_base::types::NodeId;
 
@@ -23,6 +27,35 @@ pub fn assign(
         .collect())
 }
 
+/// Assigns the last copies whose location is unknown to a directory that their broker no longer has. The broker corrects the assignment if it finds
+/// the log in another directory.
+pub(crate) fn assign_last_copies(
+    image: &MetadataImage,
+    broker: NodeId,
+    missing: DirectoryId,
+) -> Vec<Record> {
+    let mut records = Vec::new();
+    for topic in image.topics() {
+        for (index, state) in topic.partitions() {
+            if is_last_copy(state, broker) && state.directory(broker).is_reserved() {
+                let mut record = PartitionChangeRecord::new(topic.id, index);
+                record.directories = Some(with_directory(state, broker, missing));
+                records.push(Record::PartitionChange(record));
+            }
+        }
+    }
+    records
+}
+
+/// The directories of all replicas, after one has changed.
+fn with_directory(state: &PartitionState, broker: NodeId, new: DirectoryId) -> Vec<DirectoryId> {
+    let directory_of = |node: &NodeId| match *node == broker {
+        true => new,
+        false => state.directory(*node),
+    };
+    state.replicas.iter().map(directory_of).collect()
+}
+
 fn change(
     image: &MetadataImage,
     broker: NodeId,
@@ -31,16 +64,11 @@ fn change(
 ) -> Option<Record> {
     let topic = image.topic_by_id(assignment.topic_id)?;
     let state = topic.partition(assignment.partition)?;
-    let at = state.replicas.iter().position(|node| *node == broker)?;
-    let mut directories = state.directories().to_vec();
-    directories.resize(state.replicas.len(), DirectoryId::UNASSIGNED);
-    let place = directories.get_mut(at)?;
-    if *place == assignment.directory {
+    if !state.replicas.contains(&broker) || state.directory(broker) == assignment.directory {
         return None;
     }
-    *place = assignment.directory;
     let mut record = PartitionChangeRecord::new(topic.id, assignment.partition);
-    record.directories = Some(directories);
+    record.directories = Some(with_directory(state, broker, assignment.directory));
     let mut moved = state.clone();
     moved.apply(&record);
     let event = if image.is_in_online_dir(&moved, broker) {

@@ -131,7 +131,7 @@ fn not_needed() -> ApiError {
     ApiError::new(ErrorCode::ElectionNotNeeded, reason)
 }
 
-/// Elects the first ISR or ELR member if all brokers are active but none still has the log's directory.
+/// Elects the first ISR or ELR member, or else the last leader, if all brokers are active but none still has the log's directory.
 ///
 /// The elected broker starts an empty log. If one of its directories is offline, it reports the log as lost instead.
 fn restart_empty(
@@ -146,7 +146,8 @@ fn restart_empty(
         return None;
     }
     let eligible = state.quorum_set().unwrap_or(state.elr());
-    let first = *state.isr.iter().chain(eligible.iter()).next()?;
+    let complete = state.isr.iter().chain(eligible.iter());
+    let first = *complete.chain(state.last_known_elr().iter()).next()?;
     let mut change = PartitionChange::new(state, rules);
     change.election = Election::Unclean;
     change.isr.clear();
@@ -161,16 +162,19 @@ fn restart_empty(
     Some(record)
 }
 
-/// The partitions that need an unclean election because every replica with all records has lost its disk.
+/// The partitions that have no leader because every replica with all records has lost its log, or runs without its directory.
 ///
 /// A partition is omitted while its only replicas with any records are unavailable, because one of them would be a better leader than an empty replica.
 pub fn without_candidates(image: &MetadataImage) -> BTreeMap<TopicId, Vec<PartitionId>> {
     let is_stuck = |state: &PartitionState| {
+        let lacks_directory =
+            |node: NodeId| image.is_active(node) && !image.is_in_online_dir(state, node);
+        let may_return = |node: &&NodeId| !lacks_directory(**node);
         let is_known = match state.quorum_set() {
-            Some(members) => members.len() >= MEMBERS_TO_CONFIRM,
-            None => !state.isr.is_empty() || !state.elr().is_empty(),
+            Some(members) => members.iter().filter(may_return).count() >= MEMBERS_TO_CONFIRM,
+            None => (state.isr.iter().chain(state.elr().iter())).any(|node| may_return(&node)),
         };
-        let has_records = |node: &&NodeId| !state.emptied().contains(node);
+        let has_records = |node: &&NodeId| !state.emptied().contains(node) && may_return(node);
         let mut with_records = state.replicas.iter().filter(has_records).peekable();
         state.leader == NodeId::NONE
             && !is_known

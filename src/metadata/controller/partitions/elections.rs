@@ -25,8 +25,8 @@ pub(crate) enum Event<'a> {
     DirectoriesFailed(NodeId, &'a [DirectoryId]),
     /// A new process of the broker is serving. The previous one may have lost its latest writes.
     Restarted(NodeId, PreviousIncarnation),
-    /// Like `Restarted`, but with none of the previous directories. The broker's data is gone, or cannot be located.
-    Emptied(NodeId),
+    /// Like `Restarted`, but with none of the previous directories. Its disks are new, are not mounted, or have returned.
+    Emptied(NodeId, PreviousIncarnation),
     /// The broker is serving again, with all its data.
     Returned(NodeId),
 }
@@ -71,7 +71,7 @@ impl TopicContext {
         Self {
             rules: Rules::of(image, settings, topic),
             has_acknowledged_records: match event {
-                Event::Restarted(broker, past) => {
+                Event::Restarted(broker, past) | Event::Emptied(broker, past) => {
                     past.has_acknowledged_records(image, settings, topic, broker)
                 }
                 _ => false,
@@ -87,7 +87,7 @@ fn concerns(event: Event<'_>, state: &PartitionState) -> bool {
         Event::DirectoriesFailed(broker, failed) => {
             is_needed(broker) && failed.contains(&state.directory(broker))
         }
-        Event::Emptied(broker) => state.replicas.contains(&broker),
+        Event::Emptied(broker, _) => state.replicas.contains(&broker),
         Event::Restarted(broker, _) => {
             state.leader == NodeId::NONE && state.replicas.contains(&broker)
                 || state.is_electable(broker)
@@ -168,6 +168,19 @@ fn without_eligible(after: &MetadataImage, settings: &Settings) -> Vec<Record> {
     records
 }
 
+/// Whether no clean election is possible without this replica. If its directory is missing, the partition waits for it, or for an unclean election.
+pub(crate) fn is_last_copy(state: &PartitionState, broker: NodeId) -> bool {
+    if let Some(members) = state.quorum_set() {
+        let has_other_leader = state.leader != NodeId::NONE && state.leader != broker;
+        return members.contains(&broker)
+            && members.len() <= MEMBERS_TO_CONFIRM
+            && !has_other_leader;
+    }
+    let mut complete = state.isr.iter().chain(state.elr().iter());
+    *state.replicas == [broker]
+        || state.is_electable(broker) && complete.all(|node| *node == broker)
+}
+
 /// Whether the replica counts as lost after its broker has restarted.
 ///
 /// It is lost if the broker lacks a directory that may have held it, and another ISR or ELR member has all records. If only this replica has all records, the
@@ -220,12 +233,17 @@ fn decide(
             // A replica that has all its records stays in the ISR. The other members may be down too, as after a cluster-wide power failure.
             (is_lost || !is_whole).then_some(broker)
         }
-        Event::Emptied(broker) => {
+        Event::Emptied(broker, _) => {
             change.restarted = Some(broker);
-            let directory = state.directory(broker);
-            let exists = !directory.is_reserved() && image.is_in_online_dir(state, broker);
-            // Do not mark a partition's only replica as emptied. Its records are gone either way, so it may lead with an empty log.
-            change.emptied = (state.replicas.len() > 1 && !exists).then_some(broker);
+            let has_location = !state.directory(broker).is_reserved();
+            let may_exist = match has_location {
+                true => image.is_in_online_dir(state, broker) || is_last_copy(state, broker),
+                // The broker had no registration, as after `dohle standalone`.
+                false => state.replicas.len() == 1,
+            };
+            change.emptied = (!may_exist).then_some(broker);
+            let is_whole = of_topic.has_acknowledged_records && !state.volatile;
+            change.lossy = (has_location && may_exist && !is_whole).then_some(broker);
             Some(broker)
         }
         Event::Returned(_) => None,

@@ -1,14 +1,12 @@
-//! Reports partitions that restart with an empty log because their disk was replaced. If another replica has all the records, they are
-//! replicated and nothing is lost. If the local replica becomes the leader instead, the records are lost without clients noticing, so a
-//! warning is logged.
+//! Reports partitions that an unclean election restarts with an empty log, because clients do not notice the loss. If another replica has all the
+//! records, they are replicated and nothing is lost.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
 use super::Partitions;
-use dohle_base::types::{NodeId, PartitionId, TopicId, TopicPartition};
+use dohle_base::types::{NodeId, PartitionId, TopicId};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::DirectoryId;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
@@ -17,10 +15,6 @@ use dohle_controller::topic_image::{PartitionState, TopicImage};
 pub(super) struct RecreatedReplicas {
     /// Partitions for which it is not yet known whether another replica has all records.
     waiting: Mutex<HashMap<TopicId, BTreeSet<PartitionId>>>,
-    /// None of the current log directories was used by this node's previous process.
-    has_new_disks: AtomicBool,
-    /// The first of the partitions whose only replica was in those directories.
-    left_behind: Mutex<Vec<TopicPartition>>,
 }
 
 impl RecreatedReplicas {
@@ -59,50 +53,13 @@ impl RecreatedReplicas {
 impl Partitions {
     /// Must be called before this process registers, while the metadata still has the previous process's disks.
     pub fn compare_disks(&self, image: &MetadataImage) {
-        let has_new_disks = self.has_other_disks(image);
-        let known = &self.recreated.has_new_disks;
-        known.store(has_new_disks, Ordering::Relaxed);
-        self.record_startup_losses(image, has_new_disks);
-        if has_new_disks {
-            self.note_left_behind(image);
-        }
-    }
-
-    /// The previous disks may only be unmounted. They may also be the empty mount point on which the previous process ran.
-    fn note_left_behind(&self, image: &MetadataImage) {
-        const MAX_NAMED: usize = 20;
-        let only = image.topics().flat_map(|topic| {
-            let own = topic
-                .partitions()
-                .filter(|(_, state)| *state.replicas == [self.me]);
-            own.map(|(index, _)| TopicPartition::new(topic.name.clone(), index.0))
-        });
-        let only = Vec::from_iter(only.take(MAX_NAMED));
-        if !only.is_empty() {
-            let partitions = Vec::from_iter(only.iter().map(ToString::to_string)).join(", ");
-            dohle_base::error!(
-                %partitions,
-                "the log directories differ from those of the previous run; partitions with one replica lack the records on the previous disks"
-            );
-        }
-        *self.recreated.left_behind.lock() = only;
-    }
-
-    pub(crate) fn left_on_other_disks(&self) -> Vec<TopicPartition> {
-        self.recreated.left_behind.lock().clone()
+        self.record_startup_losses(image, self.has_other_disks(image));
     }
 
     /// Called when an empty log was created for a partition that may have had records here.
     pub(super) fn note_created(&self, topic: TopicId, index: PartitionId, state: &PartitionState) {
         let before = state.directory(self.me);
-        let is_gone = match before.is_reserved() {
-            // Logs created after startup belong to new replicas.
-            true => {
-                self.recreated.has_new_disks.load(Ordering::Relaxed)
-                    && !self.started.load(Ordering::Acquire)
-            }
-            false => !self.is_local_directory(before),
-        };
+        let is_gone = !before.is_reserved() && !self.is_local_directory(before);
         // An unclean election has restarted the partition with an empty log.
         if is_gone || state.recovering && state.leader == self.me {
             self.recreated.add(topic, index);

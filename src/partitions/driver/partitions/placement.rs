@@ -285,9 +285,11 @@ impl Partitions {
         }
         if let Some(assigned) = assigned.filter(|_| !self.can_be_replicated_again(name, state)) {
             let id = TopicId(assigned.0);
+            let me = self.me;
             return Err(io::Error::other(format!(
-                "the log is in the directory with id {id}, which is offline or not listed in log.dirs. If the directory is permanently \
-                 lost and no other replica is the leader, run an unclean election for this partition to restart it with an empty log"
+                "the log is in the directory with id {id}, which is offline, not mounted or not listed in log.dirs. Restore the directory, and \
+                 restart the broker. If it is permanently lost and the partition has no leader, run `dohle brokers replace {me} --with {me} \
+                 --accept-data-loss`"
             )));
         }
         if state.directory(self.me) == DirectoryId::LOST

@@ -71,8 +71,5 @@ pub fn report(replicas: &Replicas, is_visible: &dyn Fn(&str) -> bool) -> Report 
     let recopied = replicas.partitions.upkeep.recopied.lock().clone();
     let visible = recopied.iter().filter(|name| is_visible(&name.topic));
     report.old_copies = visible.map(ToString::to_string).collect();
-    let left = replicas.partitions.left_on_other_disks();
-    let visible = left.iter().filter(|name| is_visible(&name.topic));
-    report.left_on_other_disks = visible.map(ToString::to_string).collect();
     report
 }

@@ -145,8 +145,8 @@ impl Elector {
                     topic = %topic.name,
                     ?partitions,
                     "partitions have no leader: the last broker known to have all of their records has lost its disk or their logs. Start every broker \
-                     that has a replica, then run kafka-leader-election.sh --election-type unclean. The new leader may be missing the \
-                     latest records"
+                     that has a replica, with all of its volumes. If a disk is permanently lost, run `dohle brokers replace ID --with ID \
+                     --accept-data-loss` for its broker"
                 );
             }
         }

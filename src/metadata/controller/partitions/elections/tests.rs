@@ -14,6 +14,7 @@ fn events_move_leadership_only_among_complete_replicas() {
     let n = NodeId;
     let left = |id| Event::Left(n(id), &[]);
     let restarted = |id| Event::Restarted(n(id), PreviousIncarnation::default());
+    let emptied = |id| Emptied(n(id), PreviousIncarnation::default());
     let lost_its_end = |id| {
         let past = PreviousIncarnation {
             durable_acks: Some(false),
@@ -70,10 +71,10 @@ fn events_move_leadership_only_among_complete_replicas() {
         ((&[1], &[1], 1), lost_its_end(1), Some((&[1], &[], 1))),
         ((&[1, 2], &[1, 2], 1), lost_its_end(1), Some((&[2], &[], 2))),
         ((&[1, 2], &[1, 2], 1), lost_its_end(2), Some((&[1], &[], 1))),
-        // A broker with an empty disk does not lead if other replicas may have more records.
-        ((&[1], &[1], 1), Emptied(n(1)), Some((&[1], &[], 1))),
-        ((&[1, 2], &[1], 1), Emptied(n(1)), Some((&[], &[], -1))),
-        ((&[1, 2], &[1, 2], 1), Emptied(n(1)), Some((&[2], &[], 2))),
+        // A broker without an earlier registration does not lead if other replicas may have more records.
+        ((&[1], &[1], 1), emptied(1), Some((&[1], &[], 1))),
+        ((&[1, 2], &[1], 1), emptied(1), Some((&[], &[], -1))),
+        ((&[1, 2], &[1, 2], 1), emptied(1), Some((&[2], &[], 2))),
         // A returning broker affects only leaderless partitions.
         ((&[2, 1], &[1], -1), Returned(n(1)), Some((&[1], &[], 1))),
         ((&[1, 2], &[1, 2], 2), Returned(n(1)), None),
@@ -111,7 +112,7 @@ fn events_move_leadership_only_among_complete_replicas() {
         fence(&mut image, 4);
         partition_of(&mut image, replicas, isr, *leader);
         let at = replicas.iter().position(|id| *id == 1);
-        if let Some(at) = at.filter(|_| !matches!(event, Emptied(_))) {
+        if let Some(at) = at.filter(|_| !matches!(event, Emptied(..))) {
             lies_in(&mut image, at, failed[0]);
         }
         let records = on_event(&image, *event, &SETTINGS);
@@ -234,4 +235,58 @@ fn an_unclean_leader_comes_as_soon_as_it_is_allowed() {
             assert_eq!(state.leader, NodeId(leader), "{kind:?} {value}");
         }
     }
+}
+
+#[test]
+fn a_partition_waits_for_the_volume_of_its_last_complete_replica() {
+    use crate::command::{Command, ElectLeaders, ElectionType};
+    use crate::testing::{restarted, run};
+
+    let volume = |id: u128| vec![DirectoryId(uuid::Uuid::from_u128(id))];
+    let leader = |image: &MetadataImage| image.partition("t", PartitionId(0)).unwrap().leader.0;
+    // Columns: replicas; ISR; the brokers that start with empty volumes, in order; the leader after an unclean election.
+    let table: &[(Ids, Ids, Ids, i32)] = &[
+        (&[1], &[1], &[1], 1),
+        (&[1], &[1], &[1, 1], 1),
+        (&[1, 2], &[1], &[1], 2),
+        (&[2, 3, 1], &[2, 3, 1], &[2, 3, 1], 2),
+    ];
+    for ((replicas, isr, emptied, unclean), is_durable) in
+        table.iter().flat_map(|row| [(row, true), (row, false)])
+    {
+        let case = format!("{replicas:?} {emptied:?} {is_durable}");
+        let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
+        partition_of(&mut image, replicas, isr, isr[0]);
+        let durable = Record::topic_config("t", "durable.acks", &is_durable.to_string());
+        commit(&mut image, &[durable]);
+        for (new, id) in (5000..).zip(*emptied) {
+            restarted(&mut image, *id, volume(new));
+        }
+        assert_eq!(leader(&image), -1, "{case}");
+
+        let mut returned = image.clone();
+        restarted(&mut returned, 1, volume(1001));
+        assert_eq!(leader(&returned), 1, "{case}");
+        let state = returned.partition("t", PartitionId(0)).unwrap();
+        assert_eq!(state.recovering, !is_durable, "{case}");
+
+        let election = ElectLeaders {
+            kind: ElectionType::Unclean,
+            partitions: Some(vec![("t".to_owned(), PartitionId(0))]),
+        };
+        run(&mut image, Command::ElectLeaders(election));
+        assert_eq!(leader(&image), *unclean, "{case}");
+    }
+}
+
+#[test]
+fn a_replica_on_a_replaced_disk_is_not_awaited_if_another_is_complete() {
+    let mut image = cluster_of(&[(1, None), (2, None)]);
+    partition_of(&mut image, &[1, 2], &[1, 2], 1);
+    let new = DirectoryId(uuid::Uuid::from_u128(5000));
+    crate::testing::restarted(&mut image, 1, vec![new]);
+    let state = image.partition("t", PartitionId(0)).unwrap();
+    assert_eq!(state.leader, NodeId(2));
+    assert_eq!(**state.emptied(), [NodeId(1)]);
+    assert!(state.directories().is_empty());
 }

@@ -504,9 +504,11 @@ fn recreated_partitions_are_reported_by_their_leader() {
     let image = node.image.clone();
     let text = logged(|| {
         let disk = FaultStorage::new(Arc::new(MemStorage::default()));
-        let node = try_start(&disk, image, &["/a"]).unwrap();
+        let mut node = try_start(&disk, image, &["/a"]).unwrap();
+        assert_eq!(node.leader("t", 0), -1);
+        assert_eq!(node.why_not("t", 0), ErrorCode::KafkaStorageError);
+        elect_uncleanly(&mut node, 0);
         assert_eq!(node.leader("t", 0), 1);
-        assert_eq!(node.partitions.left_on_other_disks()[0].to_string(), "t-0");
     });
     assert!(text.contains("partitions=[0]"), "{text}");
     assert_eq!(text.matches(WORDS).count(), 1, "{text}");
@@ -525,6 +527,19 @@ fn recreated_partitions_are_reported_by_their_leader() {
     // No directory was replaced.
     let text = logged(|| drop(filled(&["/a", "/b"]).restart(&["/a", "/b"])));
     assert!(!text.contains(WORDS), "{text}");
+}
+
+#[test]
+fn an_only_replica_leads_again_once_its_volume_is_mounted() {
+    let node = filled(&["/a"]);
+    let empty = FaultStorage::new(Arc::new(MemStorage::default()));
+    let unmounted = try_start(&empty, node.image.clone(), &["/a"]).unwrap();
+    assert_eq!(unmounted.leader("t", 0), -1);
+    let disk = node.parts.disk.clone();
+    drop(node);
+    let node = try_start(&disk, unmounted.image, &["/a"]).unwrap();
+    assert_eq!(node.leader("t", 0), 1);
+    assert!(read(&node.partition("t", 0)).unwrap() > 0);
 }
 
 /// The offline disk may still come back.
