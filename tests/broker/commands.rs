@@ -301,7 +301,7 @@ fn a_password_change_applies_to_every_mechanism_of_the_user() {
 #[test]
 fn a_new_cluster_rejects_a_short_secret() {
     let user = User::new();
-    let alone = "ensemble.secret=short\nlog.dirs=new\nlisteners=PLAINTEXT://127.0.0.1:0\n";
+    let alone = "ensemble.secret=short\nensemble.voters=\nlog.dirs=new\nlisteners=PLAINTEXT://127.0.0.1:0\n";
     let [own, other] = [(); 2].map(|()| dohle_testkit::ports::free_port().unwrap());
     let voter = format!("{alone}ensemble.voters=1@127.0.0.1:{own},2@127.0.0.1:{other}");
     for (options, line) in [

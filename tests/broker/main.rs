@@ -34,6 +34,7 @@ mod link_oauth;
 mod listeners;
 mod login;
 mod metadata_formats;
+mod missing_data;
 mod operator_slips;
 mod option_drift;
 mod partition_capacity;

@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use dohle_testkit::ports::free_port;
 use dohle_testkit::process::{Process, printed};
 use dohle_testkit::{http, wait};
+use rustix::process::Signal;
 
 pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_dohle");
 
@@ -53,6 +54,12 @@ impl BrokerProcess {
 
     pub(crate) fn kill(&mut self) {
         self.process = None;
+    }
+
+    /// Returns whether the exit status reports a clean shutdown.
+    pub(crate) fn stop(&mut self) -> bool {
+        let mut process = self.process.take().unwrap();
+        process.stop(Signal::TERM, wait::SOON).unwrap().success()
     }
 
     pub(crate) fn log(&self) -> String {

@@ -81,8 +81,10 @@ fn ensure_no_start(broker: &mut Broker, reason: &str) -> Result<()> {
     Ok(())
 }
 
+/// The number of journal folders.
 fn entries(dir: &Path) -> Result<usize> {
-    Ok(fs::read_dir(dir)?.count())
+    let entries = fs::read_dir(dir)?.flatten();
+    Ok(entries.filter(|entry| entry.path().is_dir()).count())
 }
 
 fn moves(_shared: &str) -> Result<()> {

@@ -361,7 +361,8 @@ fn goes(_shared: &str) -> Result<()> {
         "it does not go on"
     );
     // After a restart without the directory, its partition is not recreated.
-    ensure!(broker.end(Signal::TERM)?.success(), "no clean stop");
+    let status = broker.end(Signal::TERM)?;
+    ensure!(status.code() == Some(1), "logs were left open: {status}");
     fs::write(&b, "not a directory")?;
     broker.launch()?;
     ensure!(

@@ -146,8 +146,11 @@ impl Node {
         self.signal(signal)?;
         if let Some(process) = &mut self.process {
             let status = process.wait_for_exit(wait::SOON)?;
+            // A node cannot close the logs of a disk that the run has removed.
+            let has_failed_disk = status.code() == Some(1)
+                && log_tail(&self.log()).contains("is offline, so its logs were not closed");
             ensure!(
-                self.may_exit || status.code().is_none_or(|code| code == 0),
+                self.may_exit || has_failed_disk || status.code().is_none_or(|code| code == 0),
                 Violation::new("clean shutdown failed", log_tail(&self.log()))
             );
         }

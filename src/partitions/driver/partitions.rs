@@ -23,7 +23,7 @@ use crossbeam_utils::sync::{ShardedLock, ShardedLockReadGuard, ShardedLockWriteG
 use parking_lot::Mutex;
 
 use self::kept::Adoption;
-pub use self::losses::{detect_old_copies, only_replicas};
+pub use self::losses::{detect_old_copies, only_replicas, refuse_old_only_replicas};
 use self::lost_replicas::RecreatedReplicas;
 pub use self::topic_configs::TopicConfigs;
 use super::connection_failures::ConnectionFailures;

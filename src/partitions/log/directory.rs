@@ -15,3 +15,4 @@ pub(crate) mod log_manager;
 pub(crate) mod meta_copy;
 pub(crate) mod replica_store;
 mod required_files;
+mod run_number;

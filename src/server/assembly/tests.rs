@@ -80,7 +80,7 @@ fn create_topic(
             .await
             .map_err(|error| error.to_string())?;
         let created = broker.node.make_topic(topic).await;
-        broker.stop().await;
+        broker.stop().await.unwrap();
         created.map_err(|error| error.to_string())
     });
     runtime.shutdown_timeout(Duration::from_secs(60));

@@ -131,22 +131,13 @@ fn unreachable_host_warning(config: &BrokerConfig) -> Option<String> {
     })
 }
 
-/// Warns if the options suggest a cluster, but name no voter. Each such node would bootstrap a cluster of its own.
+/// The options of a single broker and of a cluster's first broker can be the same, so `new_node` cannot reject every member's file.
 fn without_voters(config: &BrokerConfig) -> Option<String> {
-    let mut ignored = config.without_effect().iter();
-    let has_secret = config.ensemble_secret.is_some() || config.ensemble_secret_file.is_some();
-    let warning = if ignored.any(|option| option.name == "zookeeper.connect") {
-        "zookeeper.connect: dohle does not use ZooKeeper, so this node will run as a single-node cluster. To form a \
-        multi-node cluster, set ensemble.voters on every node"
-    } else if has_secret && config.ensemble_listener.is_some() {
-        "ensemble.voters: is not set, so a node with an empty disk bootstraps a cluster of its own. To join an existing cluster, set this \
-        option before the first start"
-    } else {
-        return None;
-    };
+    const WARNING: &str = "zookeeper.connect: dohle does not use ZooKeeper, so this node will run as a single-node cluster. To form a \
+        multi-node cluster, set ensemble.voters on every node";
     let is_alone =
         config.ensemble_voters.is_empty() && config.ensemble_bootstrap_servers.is_empty();
-    is_alone.then(|| warning.to_owned())
+    (is_alone && crate::new_node::names_zookeeper(config)).then(|| WARNING.to_owned())
 }
 
 /// Access options have no effect without an authorizer. Compose files often have them anyway, so they allow a start, unless the node is new and

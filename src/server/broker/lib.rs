@@ -37,6 +37,7 @@ mod live_config;
 mod login_warnings;
 pub mod membership;
 mod metadata_repair;
+pub mod new_node;
 pub mod offline_audit;
 mod option_drift;
 mod registration;

@@ -49,7 +49,7 @@ use dohle_node::monitoring::collectors::NodeCollector;
 use dohle_node::monitoring::readiness::Phase;
 use dohle_node::{CheckListeners, Node, NodeParts};
 use dohle_partition_driver::partitions::{
-    Partitions, TopicConfigs, detect_old_copies, only_replicas,
+    Partitions, TopicConfigs, detect_old_copies, only_replicas, refuse_old_only_replicas,
 };
 use dohle_partition_driver::replica_fetcher::{FetcherParts, ReplicaFetchers};
 use dohle_partition_driver::replication_quotas::ReplicationQuotas;
@@ -115,6 +115,7 @@ pub(crate) async fn start_node(
     capacity::limit_recovery(config, &image);
 
     let ended_cleanly = logs.ended_cleanly();
+    refuse_old_only_replicas(&logs, &TopicConfigs::new(&image, &live.load_full()), me)?;
     detect_old_copies(&logs, &image, me)?;
     let partitions = load_partitions(config, &live, logs, &metadata, &image, http)?;
 
@@ -183,6 +184,9 @@ fn open_log_dirs(
     let logs = logs.with_journal_dir(&config.log_durable_journal_dir);
     logs.limit_open_files(listeners.files().segments_beside(0));
     logs.check_files()?;
+    if !has_others {
+        logs.check_first_run()?;
+    }
     metadata_repair::run(&logs, &RealStorage, me, has_others, metrics)?;
     if has_others {
         logs.forget_lost_vote()?;

@@ -4,6 +4,7 @@
 //! far. Writes that were already appended are acknowledged once they reach the requested durability. Then the services stop. Finally
 //! the logs are flushed and marked clean, and the ZAB peer stops last. The caller enforces the overall time limit.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::Broker;
@@ -13,14 +14,33 @@ use dohle_controller::image::MetadataImage;
 use dohle_log::CheckpointKind;
 use dohle_partition_driver::partitions::Partitions;
 
+/// A log directory that a shutdown has left without the clean shutdown marker.
+#[derive(Debug, thiserror::Error)]
+pub enum UncleanShutdown {
+    #[error(
+        "unclean shutdown: cannot close the logs in {}; the log has the cause. Keep the journal and all other files: the next start recovers the \
+         acknowledged records from them", .0.display()
+    )]
+    Failed(PathBuf),
+    #[error(
+        "unclean shutdown: the log directory {} is offline, so its logs were not closed. Repair or replace its disk before the next start", .0.display()
+    )]
+    Offline(PathBuf),
+}
+
 impl Broker {
     /// Shuts down cleanly, unless a task has failed. The next start then recovers the logs as after a crash. Blocks on the disk.
-    pub async fn stop(self) {
+    ///
+    /// # Errors
+    ///
+    /// Fails if the logs of a directory could not be closed. The supervisor reports a failed task.
+    pub async fn stop(self) -> Result<(), UncleanShutdown> {
         let supervisor = self.node.supervisor();
         supervisor.begin_shutdown();
         if supervisor.failure().is_some() {
             self.running.halt();
-            return self.node.metadata.close().await;
+            self.node.metadata.close().await;
+            return Ok(());
         }
         // Take a log directory offline if it was replaced while the node ran, so that no checkpoint is written into the replacement.
         self.node.partitions.log_dirs().fail_displaced();
@@ -35,12 +55,14 @@ impl Broker {
             self.node.metadata.close().await;
         }
         self.running.take_stop().run().await;
+        let mut closed = Ok(());
         if supervisor.failure().is_none() {
             let image = self.node.metadata();
             let registered = image.broker(self.node.id);
-            close_logs(&self.node.partitions, registered.map(|broker| broker.epoch));
+            closed = close_logs(&self.node.partitions, registered.map(|broker| broker.epoch));
         }
         self.node.metadata.close().await;
+        closed
     }
 
     /// Asks the controller to elect other leaders while this node still serves, so that its clients learn of them immediately. `Node::submit` first
@@ -88,7 +110,7 @@ pub fn has_other_in_sync(image: &MetadataImage, me: NodeId) -> bool {
 
 /// Flushes and closes every log, and writes every checkpoint. Only then marks each directory as clean, independently of the others. `epoch` is
 /// the broker epoch, if the broker was registered.
-pub fn close_logs(partitions: &Partitions, epoch: Option<Zxid>) {
+pub fn close_logs(partitions: &Partitions, epoch: Option<Zxid>) -> Result<(), UncleanShutdown> {
     let checkpoint = |kind| partitions.checkpoint(kind);
     for kind in [
         CheckpointKind::LogStartOffset,
@@ -99,18 +121,26 @@ pub fn close_logs(partitions: &Partitions, epoch: Option<Zxid>) {
     }
     let unclean = partitions.close_all();
     checkpoint(CheckpointKind::RecoveryPoint);
+    let (mut failed, mut offline) = (None, None);
     for store in partitions.logs().stores() {
         let dir = store.dir();
-        if !dir.is_online() || unclean.contains(dir.path()) {
-            continue;
-        }
-        if let Err(error) = partitions.logs().mark_clean(dir, epoch) {
+        let path = || dir.path().to_owned();
+        if !dir.is_online() {
+            // A directory that was offline from the start has no open logs.
+            if dir.log_count() > 0 {
+                offline = Some(UncleanShutdown::Offline(path()));
+            }
+        } else if unclean.contains(dir.path()) {
+            failed = Some(UncleanShutdown::Failed(path()));
+        } else if let Err(error) = partitions.logs().mark_clean(dir, epoch) {
             dohle_base::error!(dir = %dir.path().display(), %error, "cannot write the clean shutdown marker");
-            continue;
+            failed = Some(UncleanShutdown::Failed(path()));
+        } else {
+            // The summary is optional, so it must not take the disk space or the time that the marker needs.
+            partitions.write_summary(store);
         }
-        // The summary is optional, so it must not take the disk space or the time that the marker needs.
-        partitions.write_summary(store);
     }
+    failed.or(offline).map_or(Ok(()), Err)
 }
 
 #[cfg(test)]

@@ -85,9 +85,12 @@ pub(crate) async fn check_new_secret(config: &BrokerConfig) -> Result<(), ZabPee
     Err(LinkError::ShortSecret.into())
 }
 
-/// Fails if this node is down, and a majority of its `ensemble.voters` still runs the cluster that has this `directory` in the bucket. A restored
-/// cluster would serve beside that one.
-pub async fn check_cluster_is_lost(config: &BrokerConfig, directory: &str) -> Result<(), String> {
+/// Fails if this node is down, and a majority of its `ensemble.voters` still runs a cluster, beside which a new one would serve. With a
+/// `directory`, only the cluster that has this directory in the bucket counts.
+pub async fn check_cluster_is_lost(
+    config: &BrokerConfig,
+    directory: Option<&str>,
+) -> Result<(), String> {
     // Options that cannot connect show nothing.
     let Ok(options) = LinkOptions::of(config) else {
         return Ok(());
@@ -102,7 +105,10 @@ pub async fn check_cluster_is_lost(config: &BrokerConfig, directory: &str) -> Re
             let hello = response.ok().and_then(Result::ok).map(|(hello, _)| hello);
             let theirs =
                 hello.and_then(|hello| Some(directory_of(&hello.cluster_id?, hello.founding)));
-            (node, theirs.is_some_and(|theirs| theirs == directory))
+            (
+                node,
+                theirs.is_some_and(|theirs| directory.is_none_or(|wanted| theirs == wanted)),
+            )
         }
     };
     let greetings = config.ensemble_voters.iter().map(|voter| {

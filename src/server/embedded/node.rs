@@ -171,7 +171,7 @@ impl Node {
         Ok(())
     }
 
-    /// Returns once the broker has released its ports and log directories. Then reports the failure of one of its tasks.
+    /// Returns once the broker has released its ports and log directories. Then reports the failure of one of its tasks, or of the shutdown.
     pub(super) fn shut_down(&mut self, shutdown: Shutdown) -> Result<(), EmbeddedError> {
         let Some((broker, runtime)) = self.running.take() else {
             return Ok(());
@@ -186,21 +186,27 @@ impl Node {
         let stopping = thread::spawn(move || match shutdown {
             Shutdown::Clean => {
                 let supervisor = broker.readiness.supervisor().clone();
-                runtime.block_on(broker.stop());
+                let closed = runtime.block_on(broker.stop());
                 supervisor.begin_cancellation();
                 runtime.shutdown_timeout(TIMEOUT);
+                closed
             }
-            Shutdown::Crash => broker.kill(runtime),
+            Shutdown::Crash => {
+                broker.kill(runtime);
+                Ok(())
+            }
         });
         wait_for(&format!("broker {id} to stop"), || stopping.is_finished())
             .or_else(|timeout| check_tasks(id, &readiness).and(Err(timeout)))?;
         let stopped = stopping.join();
-        stopped.map_err(|_| EmbeddedError(format!("broker {id} panicked while stopping")))?;
+        let closed =
+            stopped.map_err(|_| EmbeddedError(format!("broker {id} panicked while stopping")))?;
         wait_for(
             &format!("broker {id} to unlock its log directories"),
             || !self.is_locked(),
         )?;
-        check_tasks(id, &readiness)
+        check_tasks(id, &readiness)?;
+        closed.map_err(|error| EmbeddedError(format!("broker {id}: {error}")))
     }
 
     fn is_locked(&self) -> bool {

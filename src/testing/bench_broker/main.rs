@@ -22,7 +22,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         let mut terminate = signal(SignalKind::terminate())?;
         let broker = dohle_assembly::start(config, log_levels).await?;
         terminate.recv().await;
-        broker.stop().await;
+        broker.stop().await?;
         Ok(())
     });
     runtime.shutdown_background();

@@ -27,7 +27,7 @@ use completion::{name_completion, shell};
 use dohle_base::config::transport_options::BUCKET_URL;
 use dohle_base::config::{self, BrokerConfig, LogFormat, Origin, kafka_only};
 use dohle_base::logging::STARTED;
-use dohle_broker::{self as broker, Broker, BrokerError};
+use dohle_broker::{self as broker, Broker, BrokerError, new_node};
 use dohle_command::connect::run_on;
 use dohle_command::terminal::{self, print_error, print_text, println_line};
 use dohle_command::{NodeArgs, OptionArgs, admin_http};
@@ -70,7 +70,7 @@ enum Command {
     },
     /// Check whether the configured node is ready
     Health {
-        /// Also fail while one of the broker's replicas is lagging or awaiting repair
+        /// Also fail while a log directory is offline, or one of the broker's replicas is lagging or awaiting repair
         #[arg(long)]
         in_sync: bool,
         #[command(flatten)]
@@ -214,7 +214,13 @@ fn dispatch(cli: Cli, invocation: &Invocation) -> Result<ExitCode, String> {
             check(&file.unwrap_or_default(), &set)
         }
         (command, Target::LocalNode { file, set }) => {
-            run_locally(command, Process.node_config(file.as_deref(), &set)?)
+            let config = Process.node_config(file.as_deref(), &set)?;
+            if let (None | Some(Command::Run(_) | Command::Standalone { .. }), Some(file)) =
+                (&command, &file)
+            {
+                new_node::check_directory(&config, file).map_err(|error| error.to_string())?;
+            }
+            run_locally(command, config)
         }
         (Some(Command::Cluster(args)), Target::LocalCluster { set }) => cluster::run(args, &set),
         (Some(Command::InstallTools { dir }), _) => dohle_kafka_tools::install(&dir),
@@ -317,6 +323,8 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
     // Test the object store only if all options are valid. Otherwise the test could reach the wrong store.
     if refused.is_empty() {
         faults.extend(dohle_assembly::connection_check::faults(&config));
+        let alone = new_node::check_voters(&config).err();
+        faults.extend(alone.map(|error| error.to_string()));
     }
     if faults.is_empty() {
         println_line(&format!("{}: ok", file.display()));
@@ -358,6 +366,7 @@ fn variables() -> Vec<(String, String)> {
 
 fn serve(config: BrokerConfig) -> Result<(), String> {
     broker::temporary_dirs::check(&config)?;
+    new_node::check_voters(&config).map_err(|error| error.to_string())?;
     let log_levels = dohle_base::logging::init(&config.log_level, config.log_format)
         .map_err(|error| format!("log.level: {error}"))?;
     let is_json = config.log_format == LogFormat::Json;
@@ -401,12 +410,12 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
             end_unfinished("shutdown exceeded shutdown.timeout.ms");
         });
         let started = Instant::now();
-        broker.stop().await;
+        let closed = broker.stop().await.map_err(|error| error.to_string());
         drop(stopped);
         let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         dohle_base::info!(ms, "stopped");
         let failure = supervisor.failure().map(|failure| failure.to_string());
-        failed.or(failure).map_or(Ok(()), Err)
+        failed.or(failure).map_or(closed, Err)
     });
     // Do not wait for blocking tasks that are still running.
     runtime.shutdown_background();

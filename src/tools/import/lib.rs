@@ -230,10 +230,11 @@ pub async fn import(
         written = Adoption::own_directory(&broker.node).map(|directory| (adoption, directory));
         created = adoption.write(&broker.node, &found.tiers).await;
     }
-    broker.stop().await;
+    let stopped = broker.stop().await.map_err(|error| error.to_string());
     // A replica that diverges from its leader is truncated, which would also truncate Kafka's hard-linked file.
     let links = links && config.ensemble_voters.len() <= 1;
     let taken = created
+        .and(stopped)
         .and_then(|()| log_adoption::take(&dirs, &found.logs, links))
         .and_then(|taken| found.check_stopped().map(|()| taken));
     if let Some((adoption, directory)) = written.filter(|_| taken.is_err()) {

@@ -463,8 +463,8 @@ async fn create_topics(
         .try_collect::<()>()
         .await;
     let image = broker.node.metadata();
-    broker.stop().await;
-    created.map(|()| image)
+    let stopped = broker.stop().await.map_err(|error| error.to_string());
+    created.and(stopped).map(|()| image)
 }
 
 /// The metadata records that the temporary node has not created. `image` is that node's metadata.

@@ -453,7 +453,7 @@ async fn the_import_follows_the_configuration_of_the_new_node() {
     let config = temporary_node_config(&config, &paths(&[&new]), id).unwrap();
     let broker = dohle_assembly::start(config, levels).await.unwrap();
     let image = Arc::clone(&broker.node.metadata());
-    broker.stop().await;
+    broker.stop().await.unwrap();
     assert!(!note.exists());
     let value = |kind, name, key| image.configs(kind, name).get(key).map(|its| its.as_str());
     assert!(image.is_retention_held());

@@ -85,6 +85,8 @@ pub enum WrongStart {
     OldSnapshot,
     /// The same for only the partitions' directories.
     OldPartitions,
+    /// The log directories are from an earlier run, and the journal's volume is current.
+    OldDataVolumes,
 }
 
 impl WrongStart {
@@ -121,8 +123,9 @@ impl WrongStart {
                     Self::OldPartitions,
                 ]);
             }
-            let has_journal_volume = procedure.options.contains("{disks}/journal");
-            all.extend(has_journal_volume.then_some(Self::MissingVolume("journal")));
+            if procedure.options.contains("{disks}/journal") {
+                all.extend([Self::MissingVolume("journal"), Self::OldDataVolumes]);
+            }
         }
         if !procedure.is_broker(node) {
             all.retain(|start| start.applies_to_controller());
@@ -167,6 +170,7 @@ impl WrongStart {
             Self::MissingVolume(_) | Self::OnlyVolume(_) => vec!["log.dirs", "mounted"],
             Self::MissingShare | Self::OldShare => vec!["remote.log.storage.url"],
             Self::OldSnapshot | Self::OldPartitions => vec!["metadata", "records"],
+            Self::OldDataVolumes => vec!["later run"],
         }
     }
 
@@ -179,7 +183,11 @@ impl WrongStart {
                 procedure.is_broker(node) && procedure.has_run(node)
             }
             Self::Copy(copied, _) => !copied.lines.is_empty(),
-            Self::ClosedAddress | Self::EdgeFile | Self::MissingShare | Self::OldShare => true,
+            Self::ClosedAddress
+            | Self::EdgeFile
+            | Self::MissingShare
+            | Self::OldShare
+            | Self::OldDataVolumes => true,
             // An observer needs this listener only to become a voter.
             Self::MissingLine("ensemble.listener") => false,
             // The other lines change nothing on a new observer: it advertises the address that it binds, and the voters decide the rest.
@@ -209,6 +217,7 @@ impl fmt::Display for WrongStart {
             Self::OldShare => write!(f, "with-old-share"),
             Self::OldSnapshot => write!(f, "from-old-snapshot"),
             Self::OldPartitions => write!(f, "with-old-partitions"),
+            Self::OldDataVolumes => write!(f, "with-old-data-volumes"),
         }
     }
 }
@@ -238,6 +247,11 @@ impl Trial<'_> {
                 self.require(on(node, Act::Restart))?;
                 self.write_deleted_key(true)?;
                 self.wait_for_tombstones_to_expire()
+            }
+            WrongStart::OldDataVolumes => {
+                self.require(on(node, Act::Stop))?;
+                copy_dir(&self.disks(node), &self.snapshot())?;
+                self.require(on(node, Act::Restart))
             }
             _ => Ok(()),
         }
@@ -364,6 +378,12 @@ impl Trial<'_> {
             WrongStart::OldSnapshot => {
                 fs::remove_dir_all(&disks)?;
                 fs::rename(self.snapshot(), &disks)?;
+            }
+            WrongStart::OldDataVolumes => {
+                for volume in ["first", "second"] {
+                    self.hide(disks.join(volume))?;
+                    fs::rename(self.snapshot().join(volume), disks.join(volume))?;
+                }
             }
             WrongStart::OldPartitions => {
                 for volume in ["first", "second"] {

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use super::{Partitions, Slot, TopicConfigs};
 use crate::partition::Partition;
-use dohle_base::types::{NodeId, TopicId, TopicPartition};
+use dohle_base::types::{NodeId, Offset, TopicId, TopicPartition};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::DirectoryId;
 use dohle_log::{LogManager, Loss, OnlyReplica, OpenError, PartitionLog, ReplicaStore};
@@ -25,6 +25,33 @@ pub fn detect_old_copies(
     };
     logs.detect_old_copies(last_run.epoch, |dir| {
         last_run.directories.contains(&DirectoryId(dir.0))
+    })
+}
+
+/// Fails if an old copy of a log directory would stand in for a partition's only replica. Must be called before `detect_old_copies`.
+pub fn refuse_old_only_replicas(
+    logs: &LogManager,
+    configs: &TopicConfigs<'_>,
+    me: NodeId,
+) -> Result<(), OpenError> {
+    let Some(last_run) = configs.image.broker(me) else {
+        return Ok(());
+    };
+    let local = Vec::from_iter(logs.dirs().iter().filter_map(|dir| dir.id()));
+    let was_used = |id: &TopicId| last_run.directories.contains(&DirectoryId(id.0));
+    logs.check_only_replicas_are_current(last_run.epoch, &|store, id| {
+        let mut replicas = only_replicas(configs, me);
+        if local.iter().any(was_used) {
+            replicas.retain(|replica| was_used(&id) && replica.directory.is_none_or(|at| at == id));
+        } else {
+            // The disks were replaced, and are back. A partition that has not waited for them has continued on the other disks.
+            replicas.retain(|replica| {
+                let folder = store.dir().path().join(replica.name.to_string());
+                !replica.directory.is_some_and(|at| local.contains(&at))
+                    && logs.storage().exists(&folder)
+            });
+        }
+        replicas
     })
 }
 
@@ -79,8 +106,7 @@ impl Partitions {
                 .filter(|store| store.dir().is_online())
         };
         let lacks_checkpoint = stores().any(ReplicaStore::lacks_high_watermarks);
-        // The registration itself tells the controller that new disks are empty.
-        let had_replicas = image.broker(self.me).is_some() && !has_new_disks;
+        let had_replicas = image.broker(self.me).is_some();
         for topic in image.topics().filter(|_| had_replicas) {
             for (index, state) in topic.partitions() {
                 if !state.replicas.contains(&self.me) || state.replicas.len() < 2 {
@@ -94,6 +120,13 @@ impl Partitions {
                     .map(|found| &found.log);
                 let log = logs.find(|log| log.topic_id() == topic.id);
                 let assigned = state.directory(self.me);
+                if has_new_disks && !self.is_local_directory(assigned) {
+                    // The registration tells the controller that the replica is missing. A log on a reinstalled disk must not replace it.
+                    let is_old = log.is_some() && state.is_electable(self.me);
+                    let loss = (Some((topic.id, index)), Loss::Certain(Offset::ZERO));
+                    losses.extend(is_old.then_some(loss));
+                    continue;
+                }
                 // The controller knows of a missing disk, and the log on it may be intact.
                 if log.is_none() && !assigned.is_reserved() && !self.is_local_directory(assigned) {
                     continue;

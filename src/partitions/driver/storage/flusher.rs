@@ -159,6 +159,9 @@ impl Flusher {
             &Disk::new(metrics, busy_threads(processors())),
             &self.monitor.flushes,
         );
+        if let Some(journal) = &self.journal {
+            disk.journal.get_or_init(|| Arc::clone(journal));
+        }
         let named = |name: &str| thread::Builder::new().name(name.to_owned());
         let mut rounds = Rounds::default();
         thread::scope(|scope| {

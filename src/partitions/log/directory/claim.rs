@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use super::checkpoint;
 use super::log_manager::{OpenError, ZAB_DIR};
 use super::replica_store::is_system_entry;
+use super::replica_store::missing_files::ACCEPT_LOSS;
 use dohle_base::disk::log_dir::{IMPORTING, META_PROPERTIES};
 use dohle_base::disk::storage::{Storage, write_atomically};
 use dohle_base::types::{NodeId, TopicId, random_uuid};
@@ -89,7 +90,9 @@ pub(crate) fn inspect(storage: &dyn Storage, dir: &Path) -> Result<InspectedDir,
         let entries = storage.list(dir).map_err(OpenError::at(dir))?;
         seen.is_half_imported = entries.iter().any(|entry| entry.name == IMPORTING);
         // An interrupted startup can leave a partial `meta.properties`.
-        let is_own = |name: &str| is_system_entry(name) || name.starts_with(META_PROPERTIES);
+        let is_own = |name: &str| {
+            is_system_entry(name) || name.starts_with(META_PROPERTIES) || name == ACCEPT_LOSS
+        };
         let mut others = entries.into_iter().filter(|entry| !is_own(&entry.name));
         seen.holds = others.next().map(|entry| entry.name);
     }

@@ -49,15 +49,9 @@ impl LogManager {
         last_run: Zxid,
         was_used: impl Fn(TopicId) -> bool,
     ) -> Result<(), OpenError> {
-        for store in self.stores().iter().filter(|store| store.dir().is_online()) {
+        for store in self.stores() {
             let dir = store.dir();
-            let is_older = match self.shutdown_epoch(dir) {
-                Ok(epoch) => epoch.is_some_and(|epoch| epoch < last_run),
-                // The logs of an offline directory are not loaded.
-                Err(_) if !dir.is_online() => false,
-                Err(error) => return Err(OpenError::at(dir.path())(error)),
-            };
-            if is_older && dir.id().is_some_and(&was_used) {
+            if self.ended_before(dir, last_run)? && dir.id().is_some_and(&was_used) {
                 dohle_base::warn!(
                     dir = %dir.path().display(),
                     "the log directories are older than this broker's last run and may have been restored from a backup; the replicas cannot become leaders until they have caught up"
@@ -70,6 +64,19 @@ impl LogManager {
             }
         }
         Ok(())
+    }
+
+    /// Whether the directory is online, and was shut down cleanly in an earlier broker epoch.
+    pub(super) fn ended_before(&self, dir: &LogDir, last_run: Zxid) -> Result<bool, OpenError> {
+        if !dir.is_online() {
+            return Ok(false);
+        }
+        match self.shutdown_epoch(dir) {
+            Ok(epoch) => Ok(epoch.is_some_and(|epoch| epoch < last_run)),
+            // The logs of an offline directory are not loaded.
+            Err(_) if !dir.is_online() => Ok(false),
+            Err(error) => Err(OpenError::at(dir.path())(error)),
+        }
     }
 
     /// Returns `None` if the marker is missing or damaged, or has no epoch.

@@ -9,7 +9,7 @@ use super::checkpoint;
 use super::log_manager::{LogManager, OpenError, ZAB_DIR};
 use dohle_base::disk::log_dir::META_PROPERTIES;
 use dohle_base::disk::storage::{Storage, write_atomically};
-use dohle_base::types::NodeId;
+use dohle_base::types::{NodeId, TopicId};
 
 /// The name prefixes of the files that hold ZAB promises or history.
 const ENSEMBLE_FILES: [&str; 5] = [
@@ -71,6 +71,12 @@ impl LogManager {
         let zab = dir.join(ZAB_DIR);
         storage.create_dir_all(&zab).map_err(OpenError::at(&zab))
     }
+}
+
+/// The id of a directory that is not claimed yet. `claim` reports why it cannot be read.
+pub(super) fn stored_id(storage: &dyn Storage, dir: &Path) -> Option<TopicId> {
+    let text = read(storage, dir).ok()?;
+    value(&text, "directory.id")?.parse().ok()
 }
 
 fn read(storage: &dyn Storage, dir: &Path) -> Result<String, OpenError> {

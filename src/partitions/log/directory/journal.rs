@@ -22,6 +22,7 @@ use super::journal_preparation::{Urgency, fill};
 use super::journal_replay::{self, JournalContents};
 use super::journal_volume;
 use super::required_files::{GroupId, Mark, RequiredFiles};
+use super::run_number::RunNumber;
 use crate::partition::flush::JournalPart;
 use dohle_base::disk::block_buffer::BlockBuffer;
 use dohle_base::disk::block_writer::{BLOCK_BYTES, BlockWriter};
@@ -97,6 +98,7 @@ pub struct Journal {
     dir: PathBuf,
     /// The folder on another volume to which the files in `dir` are links.
     folder: Option<PathBuf>,
+    run: Option<RunNumber>,
     /// The initial size of one journal file.
     capacity: u64,
     may_grow: AtomicBool,
@@ -146,6 +148,7 @@ impl Journal {
             storage,
             dir,
             folder: None,
+            run: None,
             capacity,
             may_grow: AtomicBool::new(false),
             writing: Mutex::new(Writing {
@@ -178,6 +181,19 @@ impl Journal {
             self.last_generation.store(last, Ordering::SeqCst);
         }
         Self { folder, ..self }
+    }
+
+    pub(super) fn with_run(self, run: Option<RunNumber>) -> Self {
+        Self { run, ..self }
+    }
+
+    /// Call this after logs have flushed records that the journal lacks, so that startup recognizes an earlier snapshot of the log directory. Blocks
+    /// on the disk if the journal has its own volume.
+    pub fn on_bypassed(&self) {
+        if let Some(run) = &self.run {
+            // The stored numbers stay valid, and the next call retries.
+            let _ = run.raise();
+        }
     }
 
     /// Whether the journal's writes do not compete with those of the logs.

@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //! * Only the process that created a folder writes its journal files. A later start reads them, and then replaces the links.
-//! * A start cannot tell a crash from a snapshot of the log directory, whose original still needs the journal. It therefore deletes only the folders
-//!   that are older than the one it has replayed, unless the volume is too full for the new journal.
+//! * A start cannot tell a crash from a snapshot with the same run number, whose original still needs the journal. It therefore deletes only the
+//!   folders that are older than the one it has replayed, unless the volume is too full for the new journal.
 //!
 //! Links to any other place belong to the operator. They are replaced only if a volume is configured, and their targets are never deleted.
 
@@ -39,7 +39,7 @@ const OWNER: &str = "log-directory";
 pub(super) struct VolumeError(io::Error);
 
 impl VolumeError {
-    fn at(path: &Path) -> impl FnOnce(io::Error) -> OpenError {
+    pub fn at(path: &Path) -> impl FnOnce(io::Error) -> OpenError {
         |error| OpenError::at(path)(io::Error::other(Self(error)))
     }
 
@@ -209,19 +209,6 @@ pub(super) fn remove_older(storage: &dyn Storage, folder: &Path) {
             let _ = storage.remove_dir_all(&older);
         }
     }
-}
-
-/// A folder that the same log directory has used after `folder`. A directory that still links to `folder` is then a snapshot from an earlier run.
-pub(super) fn used_later(storage: &dyn Storage, folder: &Path) -> Option<PathBuf> {
-    let (id, own) = parse_name(folder.file_name()?.to_str()?)?;
-    let dir = owner(storage, folder).ok()??;
-    let is_used = |later: &Path| {
-        let file = storage.open(&path(later, 0), OpenMode::Read);
-        file.and_then(|file| file.len()).is_ok_and(|len| len > 0)
-            && owner(storage, later).is_ok_and(|owner| owner.as_ref() == Some(&dir))
-    };
-    let mut folders = folders_in(storage, folder.parent()?, id).ok()?.into_iter();
-    folders.find_map(|(number, later)| (number > own && is_used(&later)).then_some(later))
 }
 
 /// The log directory that created a folder.

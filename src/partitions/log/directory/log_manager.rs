@@ -154,7 +154,7 @@ impl LogManager {
 
     /// Runs `act` on every online directory. A directory that fails goes offline, unless it is the first. Any error other than a disk failure
     /// stops the iteration.
-    fn for_each_online(
+    pub(super) fn for_each_online(
         &self,
         mut act: impl FnMut(&Arc<LogDir>) -> Result<(), OpenError>,
     ) -> Result<(), OpenError> {

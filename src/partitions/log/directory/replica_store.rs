@@ -6,6 +6,7 @@
 //! | the most recent batches | the journal | topic id and partition |
 //! | recovery point, high watermark, log start, cleaner offset | the checkpoints | partition name and checkpoint number |
 //! | the journal files that must exist | `required.files` | |
+//! | the run number | `journal.run`, and the journal's volume | |
 //! | a loss of records | the loss checkpoint | topic id and partition |
 //!
 //! A replica can be truncated, reset to another offset, deleted, recreated and moved. Each operation is one function here or in a submodule,
@@ -26,6 +27,7 @@ mod loss_evidence;
 pub(crate) mod losses;
 pub(crate) mod missing_files;
 mod moves;
+mod old_snapshots;
 mod relocated;
 mod replaced;
 mod start;
@@ -57,6 +59,7 @@ use super::checkpoint::PARTITION_METADATA;
 use super::journal::{Journal, JournalError};
 use super::journal_volume::{self, JournalFolder};
 use super::log_manager::OpenError;
+use super::run_number::{RunFiles, RunNumber};
 use crate::partition::log_config::LogConfig;
 use crate::partition::partition_log::PartitionLog;
 use crate::partition::retention::FilesToDelete;
@@ -87,6 +90,8 @@ pub struct ReplicaStore {
     pub(super) journal_dir: Option<PathBuf>,
     /// The folder to replay, and after `place_journal` the folder to write.
     journal_folder: Mutex<Option<JournalFolder>>,
+    /// Set by `place_journal`, and taken by the journal.
+    run: Mutex<Option<RunNumber>>,
     /// The handle for syncing the whole file system, or `None` if that is not possible. It is opened before any write, so that a sync reports every
     /// later error.
     file_system: OnceLock<Option<Arc<dyn FileSystem>>>,
@@ -118,6 +123,7 @@ impl ReplicaStore {
             journal: OnceLock::new(),
             journal_dir: None,
             journal_folder: Mutex::default(),
+            run: Mutex::default(),
             file_system: OnceLock::new(),
             doomed: Mutex::default(),
             blocked: Mutex::default(),
@@ -153,6 +159,7 @@ impl ReplicaStore {
         let journal = || {
             let storage = Arc::clone(&self.storage);
             let journal = Journal::new(storage, self.path().to_owned(), capacity);
+            let journal = journal.with_run(self.run.lock().take());
             let folder = self.journal_folder.lock();
             Arc::new(journal.in_folder(folder.as_ref().map(|folder| folder.path.clone())))
         };
@@ -164,16 +171,24 @@ impl ReplicaStore {
         let (storage, dir) = (&*self.storage, self.path());
         let mut folder = self.journal_folder.lock();
         if let Some(replayed) = folder.take() {
-            if let Some(later) = journal_volume::used_later(storage, &replayed.path) {
-                dohle_base::warn!(dir = %dir.display(), journal = %later.display(), "found the journal of a later run; this log directory lacks that run's records. If the wrong data volume is mounted, stop the broker and mount the right one");
-            }
             journal_volume::remove_older(storage, &replayed.path);
         }
         if let Some(volume) = &self.journal_dir {
             *folder = JournalFolder::create(storage, volume, &self.dir)?;
         }
+        if let Some((files, id)) = self.run_files().zip(self.dir.id()) {
+            *self.run.lock() = files.begin(id)?;
+        }
         journal_volume::relink(storage, dir, folder.as_ref().map(|new| &*new.path))
             .map_err(OpenError::at(dir))
+    }
+
+    fn run_files(&self) -> Option<RunFiles<'_>> {
+        Some(RunFiles {
+            storage: &*self.storage,
+            dir: self.path(),
+            volume: self.journal_dir.as_deref()?,
+        })
     }
 
     /// Call this after a clean shutdown.

@@ -87,6 +87,11 @@ async fn in_sync(State(state): State<HttpState>) -> Response {
         return (StatusCode::SERVICE_UNAVAILABLE, "not ready\n").into_response();
     };
     let node = state.node.get().cloned();
+    let dirs = node.iter().flat_map(|node| node.partitions.logs().dirs());
+    if let offline @ 1.. = dirs.filter(|dir| !dir.is_online()).count() {
+        let message = format!("offline log directories: {offline}\n");
+        return (StatusCode::SERVICE_UNAVAILABLE, message).into_response();
+    }
     let counts = move || {
         (
             image.partitions_behind(me).max(

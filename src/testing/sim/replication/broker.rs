@@ -168,7 +168,8 @@ impl SimBroker {
 
     /// Performs a clean shutdown, without the initial leadership handover.
     pub(super) fn stop(&self, epoch: Option<Zxid>) {
-        close_logs(&self.partitions, epoch);
+        // An injected fault may leave a directory unclean, which the next start recovers.
+        let _ = close_logs(&self.partitions, epoch);
     }
 }
 

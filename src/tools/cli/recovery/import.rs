@@ -43,6 +43,11 @@ pub(crate) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String>
         let voters = config.ensemble_voters.iter();
         check_first(config.node_id, voters.map(|voter| voter.node))?;
     }
+    if !args.dry_run {
+        let runtime = dohle_node::build(1).map_err(|error| error.to_string())?;
+        let lost = dohle_broker::check_cluster_is_lost(&config, None);
+        run_on(&runtime, lost).map_err(|error| format!("{error}\nAn import creates a second cluster. For a separate node, add --set ensemble.voters="))?;
+    }
     let found = examine(&args.from)?;
     let advice = found.advice(&config)?;
     let advise = || advice.iter().for_each(|line| println_line(line));

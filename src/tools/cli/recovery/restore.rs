@@ -164,7 +164,7 @@ pub(crate) fn run(config: &BrokerConfig, args: &RestoreArgs) -> Result<(), Strin
     let planned = || run_on(&runtime, Restore::plan(config, &archive, request));
     let mut restore = showing(&archive.status, planned)?;
     if !args.dry_run && !args.force {
-        let lost = dohle_broker::check_cluster_is_lost(config, &restore.plan.cluster);
+        let lost = dohle_broker::check_cluster_is_lost(config, Some(&restore.plan.cluster));
         run_on(&runtime, lost).map_err(|error| format!("{error}\nA restore creates a second cluster. For a rehearsal or a temporary node, add --set ensemble.voters="))?;
     }
     print_plan(&restore.plan, args.output);

@@ -5,7 +5,7 @@
 //! have the flushes of replicas that are catching up, which are background work and may occupy only a few of the threads.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -17,7 +17,7 @@ use crate::storage::disk_status::Progress;
 use dohle_base::metrics::Metrics;
 use dohle_base::parallel::Pool;
 use dohle_host::monotonic_clock;
-use dohle_log::{FlushWork, flushed_together};
+use dohle_log::{FlushWork, Journal, flushed_together};
 
 /// The size of the pool.
 const THREADS: usize = 32;
@@ -39,6 +39,8 @@ pub(super) struct Disk {
     pub round_pool: Pool,
     /// For work that may block.
     pub sync_pool: Pool,
+    /// The journal that these flushes bypass.
+    pub journal: OnceLock<Arc<Journal>>,
 }
 
 impl Disk {
@@ -49,6 +51,7 @@ impl Disk {
             busy_threads,
             round_pool: Pool::new("flush-round"),
             sync_pool: Pool::new("segment-sync"),
+            journal: OnceLock::new(),
         })
     }
 
@@ -190,10 +193,15 @@ impl FileFlushes {
             bytes = logs.iter().map(|log| log.pending_bytes()).sum::<u64>();
             priority::flush_files(logs, is_first, disk);
         };
-        MutexGuard::unlocked(queue, || match is_many_first {
-            // This takes long on a healthy disk too, so the watchdog must not time it.
-            true => run(),
-            false => progress.during(run),
+        MutexGuard::unlocked(queue, || {
+            match is_many_first {
+                // This takes long on a healthy disk too, so the watchdog must not time it.
+                true => run(),
+                false => progress.during(run),
+            }
+            if let Some(journal) = disk.journal.get() {
+                journal.on_bypassed();
+            }
         });
         queue.busy_threads -= 1;
         if !is_first {

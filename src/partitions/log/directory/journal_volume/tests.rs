@@ -13,7 +13,7 @@ use dohle_base::disk::fault::{EIO, EROFS, FaultStorage, Op};
 use dohle_base::disk::linking::LinkingStorage;
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::RealStorage;
-use dohle_base::types::{LeaderEpoch, TopicId, TopicPartition};
+use dohle_base::types::{LeaderEpoch, NodeId, TopicId, TopicPartition};
 
 const JOURNAL_BYTES: u64 = 1 << 14;
 /// The records that `with_snapshots` has acknowledged at the snapshots, and at its end.
@@ -51,7 +51,7 @@ fn outcome(started: &Started) -> Result<i64, JournalFault> {
 
 /// Dropping it is a crash.
 struct Running {
-    _logs: LogManager,
+    logs: LogManager,
     log: PartitionLog,
     journal: Arc<Journal>,
 }
@@ -61,16 +61,16 @@ impl Running {
     fn new(started: Started) -> Self {
         let logs = started.unwrap().0;
         let (name, id) = (TopicPartition::new("t", 0), uuid::Uuid::from_u128(7));
-        let mut log = logs.stores()[0].make(&name, TopicId(id), config()).unwrap();
+        let log = logs.stores()[0].make(&name, TopicId(id), config()).unwrap();
+        Self::with_log(logs, log)
+    }
+
+    fn with_log(logs: LogManager, mut log: PartitionLog) -> Self {
         append(&mut log, &batch(0, 1, 8));
         log.flush_now().unwrap();
         let journal = logs.stores()[0].begin_journal(JOURNAL_BYTES);
         (0..2).for_each(|index| journal.preparation(index, true)().unwrap());
-        let mut running = Self {
-            _logs: logs,
-            log,
-            journal,
-        };
+        let mut running = Self { logs, log, journal };
         running.write();
         running
     }
@@ -188,26 +188,113 @@ fn a_copy_does_not_read_the_journal_of_a_running_broker() {
     assert_eq!(outcome(&start_in(home, "d", "j")), Ok(RECORDS));
 }
 
+/// Starts like a single node, whose directory gets an id.
+fn start_node(storage: Arc<dyn Storage>, dir: &Path, volume: &Path) -> Started {
+    let logs = LogManager::open(storage, vec![dir.to_owned()])?;
+    let logs = logs.with_journal_dir(volume.to_str().unwrap());
+    logs.check_files()?;
+    logs.check_first_run()?;
+    logs.claim(NodeId(1), Some("c"))?;
+    let found = logs.load(&|_| config(), 1, &RecoveryProgress::default())?;
+    Ok((logs, found))
+}
+
+fn is_old_snapshot(started: Started) -> bool {
+    started
+        .is_err_and(|error| matches!(MissingFile::of(&error), Some(MissingFile::LaterRun { .. })))
+}
+
 #[test]
-fn a_snapshot_of_an_earlier_run_leaves_the_current_journal_alone() {
+fn an_old_snapshot_starts_only_with_consent_and_leaves_the_current_journal_alone() {
+    for moment in ["stopped", "earlier process", "same process"] {
+        let home = tempfile::tempdir().unwrap();
+        let at = |name: &str| home.path().join(name);
+        let start = |dir| start_node(Arc::new(RealStorage), &at(dir), &at("j"));
+        let mut running = Running::new(start("d"));
+        if moment == "stopped" {
+            running.log.close_clean().unwrap();
+            let logs = &running.logs;
+            logs.mark_clean(&logs.dirs()[0], None).unwrap();
+        }
+        copy(&at("d"), &at("d.old"));
+        if moment == "same process" {
+            append(&mut running.log, &batch(0, 1, 8));
+            running.log.flush_now().unwrap();
+            running.journal.on_bypassed();
+        } else {
+            drop(running);
+            let (logs, mut found) = start("d").unwrap();
+            running = Running::with_log(logs, found.remove(0).log);
+        }
+        running.write();
+        let end = running.log.log_end_offset().0;
+        drop(running);
+
+        assert!(is_old_snapshot(start("d.old")), "{moment}");
+        let swap = |from: &str, to: &str| {
+            fs::rename(at("d"), at(to)).unwrap();
+            fs::rename(at(from), at("d")).unwrap();
+        };
+        swap("d.old", "d.right");
+        for _ in 0..2 {
+            assert!(is_old_snapshot(start("d")), "{moment}");
+        }
+        swap("d.right", "d.old");
+        assert_eq!(outcome(&start("d")), Ok(end), "{moment}");
+
+        swap("d.old", "d.right");
+        fs::write(at("d").join(ACCEPT_LOSS), "").unwrap();
+        assert!(start("d").unwrap().0.stores()[0].accepted_loss().is_some());
+        assert!(start("d").unwrap().0.stores()[0].accepted_loss().is_none());
+    }
+}
+
+#[test]
+fn a_copy_that_runs_at_another_path_does_not_stop_the_original() {
     let home = tempfile::tempdir().unwrap();
-    let home = home.path();
-    drop(with_snapshots(home, false));
-    let linked = || linked_folder(&RealStorage, &home.join("d")).unwrap();
-    let earlier = linked().unwrap();
-    let (logs, found) = start_in(home, "d", "j").unwrap();
-    assert_eq!(used_later(&RealStorage, &earlier), None);
-    logs.stores()[0]
-        .begin_journal(JOURNAL_BYTES)
-        .preparation(0, true)()
-    .unwrap();
-    drop((logs, found));
-    let current = linked();
-    assert_eq!(used_later(&RealStorage, &earlier), current);
-    fs::rename(home.join("d"), home.join("d.right")).unwrap();
-    fs::rename(home.join("d.old"), home.join("d")).unwrap();
-    drop(start_in(home, "d", "j").unwrap());
-    assert!(current.unwrap().exists());
+    let at = |name: &str| home.path().join(name);
+    let start = |dir| start_node(Arc::new(RealStorage), &at(dir), &at("j"));
+    drop(Running::new(start("d")));
+    copy(&at("d"), &at("d.copy"));
+    for dir in ["d.copy", "d.copy", "d"] {
+        assert_eq!(outcome(&start(dir)), Ok(2), "{dir}");
+    }
+}
+
+#[test]
+fn a_single_node_does_not_bootstrap_beside_a_used_journal_volume() {
+    let home = tempfile::tempdir().unwrap();
+    let at = |name: &str| home.path().join(name);
+    let start = |dir| start_node(Arc::new(RealStorage), &at(dir), &at("j"));
+    drop(Running::new(start("d")));
+    fs::rename(at("d"), at("unmounted")).unwrap();
+    let error = start("d").unwrap_err();
+    let is_refused = matches!(MissingFile::of(&error), Some(MissingFile::Volume { .. }));
+    assert!(is_refused, "{error}");
+    start("another").unwrap();
+    fs::write(at("d").join(ACCEPT_LOSS), "").unwrap();
+    (0..2).for_each(|_| drop(start("d").unwrap()));
+}
+
+#[test]
+fn a_power_failure_never_leaves_the_volume_with_a_later_run_number() {
+    let files = CrashStorage::default();
+    let start = |disk: CrashStorage| {
+        let storage = Arc::new(LinkingStorage(Arc::new(disk)));
+        start_node(storage, Path::new("/d"), Path::new("/j"))
+    };
+    let running = Running::new(start(files.clone()));
+    let first = files.steps();
+    running.journal.on_bypassed();
+    drop(running);
+    start(files.clone()).unwrap();
+    for steps in first..=files.steps() {
+        let seeded = (0..8).map(|seed| CrashOutcome::Seed(seed * 7919));
+        for survives in seeded.chain([CrashOutcome::Nothing, CrashOutcome::Everything]) {
+            let started = start(files.after_crash(steps, survives));
+            assert_eq!(outcome(&started), Ok(2), "{steps}");
+        }
+    }
 }
 
 #[test]

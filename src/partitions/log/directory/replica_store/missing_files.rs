@@ -58,6 +58,23 @@ pub enum MissingFile {
         .accept.display()
     )]
     OnlyReplica { names: String, accept: PathBuf },
+    #[error(
+        "this log directory is an old snapshot or backup: the journal's volume shows a later run ({}). Mount the current data volume, and start \
+         the node again. To continue from this copy, create the empty file {} and start the node: replicated partitions then recover from other \
+         brokers, and the others lose their later records", .run.display(), .accept.display()
+    )]
+    LaterRun { run: PathBuf, accept: PathBuf },
+    #[error(
+        "this log directory is empty, but the journal's volume shows that it has been in use ({}). Mount the data volume, and start the node \
+         again. To create a new, empty cluster instead, create the empty file {} and start the node", .run.display(), .accept.display()
+    )]
+    Volume { run: PathBuf, accept: PathBuf },
+    #[error(
+        "this log directory is an old snapshot or backup: the broker has run since, and has the only replica of {names}. Mount the current data \
+         volume, and start the node again. To continue from this copy and lose the later records of those partitions, create the empty file {} \
+         and start the node", .accept.display()
+    )]
+    OldOnlyReplica { names: String, accept: PathBuf },
 }
 
 /// A partition whose only replica is on this broker.
@@ -79,8 +96,18 @@ impl MissingFile {
         }
     }
 
-    fn at(self, path: &Path) -> OpenError {
+    pub(super) fn at(self, path: &Path) -> OpenError {
         OpenError::at(path)(io::Error::other(self))
+    }
+}
+
+/// The first of the partitions, for a message.
+pub(super) fn names_of(replicas: &[OnlyReplica]) -> String {
+    let named = replicas.iter().take(MAX_NAMED);
+    let names = Vec::from_iter(named.map(|replica| replica.name.to_string())).join(", ");
+    match replicas.len().saturating_sub(MAX_NAMED) {
+        0 => names,
+        more => format!("{names}, and {more} more"),
     }
 }
 
@@ -88,6 +115,10 @@ impl LogManager {
     /// Fails with a `MissingFile` in any online directory, and changes no file but the journal's links. `load` calls this too; call it earlier if other
     /// code reads the journal first.
     pub fn check_files(&self) -> Result<(), OpenError> {
+        self.for_each_online(|dir| {
+            let store = self.store_of(dir.path());
+            store.map_err(OpenError::at(dir.path()))?.check_run_number()
+        })?;
         for (at, store) in self.stores().iter().enumerate() {
             if !store.dir.is_online() || store.is_checked.load(Ordering::Relaxed) {
                 continue;
@@ -285,14 +316,7 @@ impl ReplicaStore {
         let path = self.path().join(first.name.to_string());
         let accept = self.path().join(ACCEPT_LOSS);
         if !self.storage.exists(&accept) {
-            let named = missing
-                .iter()
-                .take(MAX_NAMED)
-                .map(|replica| replica.name.to_string());
-            let mut names = Vec::from_iter(named).join(", ");
-            if missing.len() > MAX_NAMED {
-                names = format!("{names}, and {} more", missing.len() - MAX_NAMED);
-            }
+            let names = names_of(&missing);
             return Err(MissingFile::OnlyReplica { names, accept }.at(&path));
         }
         dohle_base::error!(dir = %path.display(), count = missing.len(), "starting without lost partition directories; their partitions restart with empty logs");
@@ -344,7 +368,7 @@ impl ReplicaStore {
         let Some(file) = self.lost_journal.get() else {
             return Ok(());
         };
-        dohle_base::error!(file = %file.display(), "starting without a lost journal file; replicas recover their newest records from other brokers, if any has them");
+        dohle_base::error!(file = %file.display(), "starting with a lost journal file or an old log directory; replicas recover their newest records from other brokers, if any has them");
         self.losses.record_at_startup([(None, Loss::Possible)])
     }
 
