@@ -195,7 +195,8 @@ class Dohle(Broker):
 
     def command(self):
         self.http = f"127.0.0.1:{free_port()}"
-        options = [f"listeners={self.listeners}", f"http.listen={self.http}",
+        # A row frees the disk for the next one by deleting its topics.
+        options = [f"listeners={self.listeners}", f"http.listen={self.http}", "log.deletion.grace.ms=0",
                    f"log.dirs={self.dir}/data", *self.options]
         return [str(self.binary)] + [word for option in options for word in ("--set", option)]
 

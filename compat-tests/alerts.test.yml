@@ -525,7 +525,7 @@ tests:
       - {series: 'dohle_unclean_elections_total{instance="a"}', values: '_x10 1x30'}
       - {series: 'dohle_remote_damaged_objects_total{instance="a"}', values: '_x10 1x30'}
       - {series: 'dohle_audit_dropped_events_total{instance="a",destination="file"}', values: '_x10 1x30'}
-      - {series: 'dohle_dead_letters_total{instance="a",result="lost"}', values: '_x10 1x30'}
+      - {series: 'dohle_dead_letters_total{instance="a",result="failed"}', values: '0+60x40'}
     alert_rule_test:
       - {eval_time: 9m, alertname: RecordsLost}
       - eval_time: 12m
@@ -545,10 +545,10 @@ tests:
           - exp_labels: {severity: page, instance: a, destination: file}
             exp_annotations: {summary: "a has dropped audit events for the file: read its log"}
       - eval_time: 12m
-        alertname: DeadLettersLost
+        alertname: DeadLettersFailing
         exp_alerts:
-          - exp_labels: {severity: ticket, instance: a, result: lost}
-            exp_annotations: {summary: "a could not write records to a share group's dead letter queue: read its log"}
+          - exp_labels: {severity: ticket, instance: a, result: failed}
+            exp_annotations: {summary: "a cannot write to a share group's dead letter queue: run dohle explain"}
   - name: RecordsLost if the new leader is never scraped
     interval: 1m
     input_series:

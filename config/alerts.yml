@@ -198,10 +198,11 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations: {summary: "Cluster link {{ $labels.link }} is failing on {{ $labels.instance }}: run dohle explain"}
-      - alert: DeadLettersLost
-        expr: increase(dohle_dead_letters_total{result="lost"}[1h]) > 0 or (dohle_dead_letters_total{result="lost"} > 0 and ignoring (result) time() - process_start_time_seconds < 3600)
+      - alert: DeadLettersFailing
+        expr: increase(dohle_dead_letters_total{result="failed"}[2m]) > 0
+        for: 5m
         labels: {severity: ticket}
-        annotations: {summary: "{{ $labels.instance }} could not write records to a share group's dead letter queue: read its log"}
+        annotations: {summary: "{{ $labels.instance }} cannot write to a share group's dead letter queue: run dohle explain"}
       - alert: GroupSkippedRecords
         # A group that has read everything can be one offset behind, because some clients do not commit past a transaction marker.
         expr: sum without (partition) (dohle_group_skipped_records > 1)

@@ -291,6 +291,7 @@ impl Member {
 
 const LONG: Duration = Duration::from_secs(20);
 const IS_QUEUE: (&str, &str) = ("errors.deadletterqueue.group.enable", "true");
+const FAILED_TWICE: &str = r#"dohle_dead_letters_total{result="failed"} 2"#;
 const HAS_QUEUE: (&str, &str) = ("errors.deadletterqueue.topic.name", "dlq.t");
 
 #[tokio::test(flavor = "multi_thread")]
@@ -308,27 +309,30 @@ async fn a_dead_letter_that_is_too_large_goes_without_its_record_and_takes_no_ot
     let sizes = queue.letters().await.into_iter().map(|(size, _)| size);
     let expected = [Some(1), None, Some(2), None, Some(2_450), Some(2_451)];
     assert_eq!(sizes.collect::<Vec<_>>(), expected);
-    for (result, count) in [("written", 4), ("without_record", 2), ("lost", 0)] {
+    for (result, count) in [("written", 4), ("without_record", 2)] {
         let line = format!(r#"dohle_dead_letters_total{{result="{result}"}} {count}"#);
         queue.shows(&line).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dead_letters_carry_their_cause_and_lost_ones_are_counted() {
+async fn dead_letters_carry_their_cause_and_wait_for_a_missing_queue() {
     let queue = Queue::start(&[HAS_QUEUE, ("share.delivery.count.limit", "2")]).await;
     queue.write(&[1, 1, 1]).await;
     let mut member = queue.member();
     assert_eq!(member.fetch(LONG).await, [(0, 2, 1)]);
     member.say(0, 2, &[REJECT, RELEASE, RELEASE]).await;
-    let lost = r#"dohle_dead_letters_total{result="lost"} 1"#;
-    queue.shows(lost).await;
+    queue.shows(FAILED_TWICE).await;
     make_topic(&queue.client, "dlq.t", &[IS_QUEUE]).await;
     assert_eq!(member.fetch(LONG).await, [(1, 2, 2)]);
     member.say(1, 2, &[REJECT, RELEASE]).await;
     queue.lags(0).await;
     let reasons = queue.letters().await.into_iter().map(|(_, reason)| reason);
-    let expected = [REJECTED, "Offset delivery count exceeded the threshold."];
+    let expected = [
+        REJECTED,
+        REJECTED,
+        "Offset delivery count exceeded the threshold.",
+    ];
     assert_eq!(reasons.collect::<Vec<_>>(), expected);
     for (outcome, count) in [("rejected", 2), ("released", 2), ("exhausted", 1)] {
         let line = format!(r#"dohle_share_deliveries_total{{outcome="{outcome}"}} {count}"#);
@@ -438,17 +442,15 @@ async fn a_queue_is_made_and_gets_the_records_that_are_still_there_from_no_new_p
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_queue_that_cannot_be_created_does_not_block_delivery() {
+async fn a_rejected_record_stays_unfinished_while_its_queue_cannot_be_created() {
     let misnamed = (HAS_QUEUE.0, "dlq.my jobs");
     let queue = Queue::start_with(&[MAKES_QUEUES], &[misnamed]).await;
     queue.write(&[1]).await;
     let mut member = queue.member();
     assert_eq!(member.fetch(LONG).await, [(0, 0, 1)]);
     member.say(0, 0, &[REJECT]).await;
-    queue
-        .shows(r#"dohle_dead_letters_total{result="lost"} 1"#)
-        .await;
-    queue.lags(0).await;
+    queue.shows(FAILED_TWICE).await;
+    queue.lags(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -633,7 +635,7 @@ async fn explain_reports_an_unusable_dead_letter_topic() {
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
     let text = explain();
-    let missing = "g drops failed records: its dead-letter topic dlq.t does not exist";
+    let missing = "g cannot finish failed records: its dead-letter topic dlq.t does not exist";
     assert!(text.starts_with(missing), "{text}");
     make_topic(&queue.client, "dlq.t", &[]).await;
     let text = explain();

@@ -19,6 +19,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ("log.durable.acks", "false"),
     ("log.durable.journal.bytes", "1048576"),
     ("log.segment.delete.delay.ms", "0"),
+    ("log.deletion.grace.ms", "0"),
     ("group.initial.rebalance.delay.ms", "0"),
     ("group.share.assignment.interval.ms", "0"),
     ("offsets.topic.num.partitions", "1"),

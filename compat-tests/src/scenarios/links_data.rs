@@ -298,9 +298,16 @@ fn restricted_user() -> Result<()> {
     fs::write(&file, login(&bootstrap))?;
     reaches(&new.address, "t", 1)?;
     shows(&new, "groups may be missing")?;
+    let ensure_refused = |reason: &str| {
+        let error = link(&new, "promote old").err().context("it was promoted")?;
+        ensure!(format!("{error:#}").contains(reason), "{error:#}");
+        Ok(())
+    };
+    ensure_refused("groups may be missing")?;
     allow(old, "describe", "cluster")?;
     shows(&new, "groups are not copied: other-team")?;
-    let promoted = link(&new, "promote old")?;
+    ensure_refused("groups are not copied: other-team")?;
+    let promoted = link(&new, "promote old --as-it-is")?;
     ensure!(promoted.contains("other-team"), "{promoted}");
 
     let entity = json!([{"entity_type": "user", "entity_name": "mover"}]);

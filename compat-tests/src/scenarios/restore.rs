@@ -36,6 +36,7 @@ fn node(store: &Store) -> Result<Broker> {
         "offsets.topic.num.partitions=2",
         "transaction.state.log.num.partitions=1",
     ])?;
+    broker.set("log.deletion.grace.ms=0");
     for (name, value) in store.broker_options() {
         broker.set(&format!("{name}={value}"));
     }

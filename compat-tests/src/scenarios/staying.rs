@@ -64,7 +64,8 @@ fn set(address: &str, topic: &str, option: &str, value: &str) -> Result<()> {
 }
 
 fn folders_of_others(_shared: &str) -> Result<()> {
-    let mut broker = Broker::start(&["log.segment.delete.delay.ms=100"])?;
+    let mut broker =
+        Broker::start(&["log.segment.delete.delay.ms=100", "log.deletion.grace.ms=0"])?;
     broker.end(Signal::TERM)?;
     let names = ["postgres-16", "to-delete", "notes"];
     let files = names.map(|name| broker.data_dir().join(name).join("result.csv"));

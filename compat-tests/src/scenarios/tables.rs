@@ -43,6 +43,7 @@ pub fn listed() -> Vec<Test> {
         Test::new("tables::change_of_schema_source", |_| {
             change_events::fallback_registry()
         }),
+        Test::new("tables::trim_waits_for_the_table", |_| retention::trim()),
         Test::new("tables::dead_letters", |_| contents::dead_letters()),
         Test::new("tables::small_files_are_merged_with_bounds", |_| {
             contents::merging()

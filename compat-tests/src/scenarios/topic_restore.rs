@@ -64,6 +64,7 @@ pub fn listed() -> Vec<Test> {
 
 fn start(store: &Store, options: &[&str]) -> Result<Broker> {
     let mut broker = Broker::unstarted(&[
+        "log.deletion.grace.ms=0",
         "remote.log.backup.grace.ms=3600000",
         "remote.log.backup.interval.ms=200",
         "remote.log.manager.task.interval.ms=50",

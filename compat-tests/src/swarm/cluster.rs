@@ -374,8 +374,8 @@ impl Cluster {
             "remote.log.backup.grace.ms=86400000",
         );
         add(
-            has(Feature::KeptFiles) && slot != LINK_SOURCE,
-            "log.deletion.grace.ms=86400000",
+            !has(Feature::KeptFiles) || slot == LINK_SOURCE,
+            "log.deletion.grace.ms=0",
         );
         add(
             self.has_broker_retention.load(Ordering::Relaxed),

@@ -1,7 +1,6 @@
 //! Diagnoses a share group's dead-letter topic (KIP-1191).
 //!
-//! If the topic is missing or misconfigured, failed records are lost. If it is unavailable, failed records cannot be completed, which eventually
-//! blocks the group.
+//! If the topic is missing, misconfigured or unavailable, failed records cannot be completed, which eventually blocks the group.
 
 use super::partition::PartitionFacts;
 use super::{Finding, listed};
@@ -39,11 +38,11 @@ pub enum TopicState {
 /// Checks the requirements in the same order as the broker.
 pub fn explain(facts: &DeadLetterFacts) -> Option<Finding> {
     let DeadLetterFacts { group, topic, .. } = facts;
-    let drops = |reason: &str, next: String| {
+    let blocked = |reason: &str, next: String| {
         Some(Finding {
-            cause: format!("{group} drops failed records: its dead-letter topic {topic} {reason}"),
+            cause: format!("{group} cannot finish failed records: its dead-letter topic {topic} {reason}"),
             evidence: vec![
-                r#"dropped records are counted in dohle_dead_letters_total{result="lost"}"#
+                "one failed record blocks its partition after share.partition.max.record.locks further records"
                     .to_owned(),
             ],
             next,
@@ -52,27 +51,27 @@ pub fn explain(facts: &DeadLetterFacts) -> Option<Finding> {
     let rename =
         format!("choose another topic with `dohle configs set group/{group} {TOPIC_NAME}=TOPIC`");
     if topic.starts_with("__") {
-        return drops("has a name that is reserved for internal topics", rename);
+        return blocked("has a name that is reserved for internal topics", rename);
     }
     if let Some(prefix) = facts
         .prefix
         .as_ref()
         .filter(|required| !topic.starts_with(*required))
     {
-        return drops(
+        return blocked(
             &format!("does not start with {prefix} ({NAME_PREFIX})"),
             rename,
         );
     }
     let create = format!("run `dohle topics create {topic} --config {GROUP_ENABLE}=true`");
     match &facts.state {
-        TopicState::InvalidName => drops("has an invalid name", rename),
+        TopicState::InvalidName => blocked("has an invalid name", rename),
         TopicState::Missing => match facts.auto_creates {
             Some(true) => None,
-            Some(false) => drops("does not exist", create),
+            Some(false) => blocked("does not exist", create),
             None => Some(Finding {
                 cause: format!(
-                    "{group} may drop failed records: its dead-letter topic {topic} does not exist"
+                    "{group} may be unable to finish failed records: its dead-letter topic {topic} does not exist"
                 ),
                 evidence: vec![format!(
                     "the brokers create the topic only if {AUTO_CREATE} is true"
@@ -83,13 +82,13 @@ pub fn explain(facts: &DeadLetterFacts) -> Option<Finding> {
         TopicState::Exists {
             is_enabled: Some(false),
             ..
-        } => drops(
+        } => blocked(
             "is not enabled for dead letters",
             format!("run `dohle configs set topic/{topic} {GROUP_ENABLE}=true`"),
         ),
         TopicState::Exists {
             is_compacted: true, ..
-        } if !facts.copies_records => drops(
+        } if !facts.copies_records => blocked(
             "is compacted, and rejects dead letters because they have no key",
             format!("run `dohle configs set topic/{topic} cleanup.policy=delete`"),
         ),
@@ -189,7 +188,7 @@ mod tests {
                 "set group/g",
             ),
             (missing("dlq.t"), "does not exist", "topics create dlq.t"),
-            (unknown, "may drop", "topics create dlq.t"),
+            (unknown, "may be unable", "topics create dlq.t"),
             (existing(false, false, &[1, 2]), "not enabled", GROUP_ENABLE),
             (
                 existing(true, true, &[1, 2]),

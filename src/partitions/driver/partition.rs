@@ -136,6 +136,8 @@ struct State {
     record_ages: Option<Box<[RecordAges; 2]>>,
     /// The trimmed offsets whose files have yet to be kept. Retention and compaction wait for that.
     to_keep: Option<Box<std::ops::Range<Offset>>>,
+    /// Retention waits while the config has shorter limits than these. See `partitions/retention_changes.rs`.
+    accepted_retention: Option<dohle_log::RetentionLimits>,
     /// See `ClosedTopic`.
     is_closed_to_clients: bool,
     /// The offset up to which the next cleaning may run, while the backup copies the log.
@@ -203,6 +205,7 @@ impl Partition {
                 table_wait: None,
                 record_ages: None,
                 to_keep: None,
+                accepted_retention: None,
                 is_closed_to_clients: false,
                 cleaner_limit: None,
                 source_start: Offset::ZERO,

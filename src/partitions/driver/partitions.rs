@@ -11,6 +11,7 @@ mod losses;
 mod lost_replicas;
 mod placement;
 mod quorum_acks;
+pub mod retention_changes;
 mod table_waits;
 mod topic_configs;
 
@@ -579,6 +580,7 @@ impl Partitions {
         partition.set_confidence(confidence, Some(losses));
         partition.set_tier(configs.image.tier((topic.id, index)), &self.remote_log);
         partition.set_trimmed(Trims::of(configs.image, (topic.id, index)).kept_offsets());
+        self.watch_retention_of(&partition);
         partition.set_closed_to_clients(configs.image.has_service_record::<ClosedTopic>(&topic.id));
         table_waits::update(configs.image, topic, std::slice::from_ref(&partition));
         partition.report_traffic_to(&self.load.busy);
@@ -649,6 +651,7 @@ impl Partitions {
         for partition in partitions {
             if is_due(&partition.config(), &config) {
                 partition.configure(Arc::clone(&config));
+                self.upkeep.retention_changes.notify();
             }
         }
     }

@@ -27,6 +27,7 @@ pub use directory::replica_store::inventory::LogFolder;
 pub use directory::replica_store::kept::KeptFolder;
 pub use directory::replica_store::losses::{Loss, LossCheckpoint};
 pub use directory::replica_store::missing_files::{ACCEPT_LOSS, MissingFile, OnlyReplica};
+pub use directory::replica_store::retention_checkpoint::RetentionLimits;
 pub use directory::replica_store::stopped::StoppedLogs;
 pub use directory::replica_store::stray_list::Stray;
 pub use directory::replica_store::summary::SummaryWriter;

@@ -40,6 +40,12 @@ impl CheckedTime {
         self.lead_ms().saturating_add(self.lag_ms)
     }
 
+    /// The latest known clock, which dates the start of a period. `None` without any witness.
+    pub fn latest(self) -> Option<TimestampMs> {
+        let latest = TimestampMs(self.wall.0.saturating_add(self.lag_ms));
+        (self.deletion != TimestampMs::NONE).then_some(latest)
+    }
+
     /// Delete horizons are permanent, so none is set or tested while the clocks are far apart.
     pub fn allows_deadlines(self) -> bool {
         self.deletion != TimestampMs::NONE && self.deadline_margin_ms() <= SETTLE_MS

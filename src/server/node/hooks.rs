@@ -31,6 +31,9 @@ use records::{FetchHook, ProduceHook};
 /// A partition, and the offsets that a DeleteRecords request is about to delete.
 pub type PlannedTrim = ((TopicId, PartitionId), Range<Offset>);
 
+/// A topic that must not be deleted now, and the message for the client.
+pub type RefusedDeletion = (TopicId, String);
+
 /// A produced batch, with the options that an `AppendHook` has read from its topic.
 #[derive(Debug)]
 pub struct Batch<Options> {
@@ -82,16 +85,26 @@ pub trait AccessHook: Send + Sync {
 
 /// Lets a service finish its work on topics that a user is deleting.
 pub trait DeletionHook: Send + Sync {
-    /// Returns within `limit`. The deletion follows in any case, but can fail.
+    /// Returns within `limit`, or within a few seconds if that is shorter. The deletion of the other topics follows, but can fail.
     fn before_deletion<'a>(
         &'a self,
         node: &'a Node,
         topics: &'a [TopicId],
         limit: Duration,
-    ) -> BoxFuture<'a, ()>;
+    ) -> BoxFuture<'a, Vec<RefusedDeletion>>;
 
-    /// Like `before_deletion`, for a request that deletes records of partitions that this broker leads. Returns the partitions that must not be
-    /// trimmed now.
+    /// Like `before_deletion`, for a request that deletes records of partitions that this broker leads. Returns the partitions whose records the
+    /// service still needs.
+    fn release_records<'a>(
+        &'a self,
+        _node: &'a Node,
+        _trims: &'a [PlannedTrim],
+        _limit: Duration,
+    ) -> BoxFuture<'a, Vec<(TopicId, PartitionId)>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
+
+    /// Called for the trims whose records all services have released. Returns the partitions that must not be trimmed now.
     fn before_trim<'a>(
         &'a self,
         _node: &'a Node,
@@ -253,13 +266,18 @@ impl Hooks {
         self.security_changes.as_ref()
     }
 
-    /// Runs all `DeletionHook`s concurrently, and returns within `limit`.
-    pub async fn prepare_deletion(&self, node: &Node, topics: &[TopicId], limit: Duration) {
+    /// Runs all `DeletionHook`s concurrently.
+    pub async fn prepare_deletion(
+        &self,
+        node: &Node,
+        topics: &[TopicId],
+        limit: Duration,
+    ) -> Vec<RefusedDeletion> {
         let mut calls = Vec::new();
         for hook in &self.deletions {
             calls.push(hook.before_deletion(node, topics, limit));
         }
-        join_all(calls).await;
+        join_all(calls).await.concat()
     }
 
     /// Like `prepare_deletion`, for a DeleteRecords request.
@@ -271,9 +289,18 @@ impl Hooks {
     ) -> Vec<(TopicId, PartitionId)> {
         let mut calls = Vec::new();
         for hook in &self.deletions {
-            calls.push(hook.before_trim(node, trims, limit));
+            calls.push(hook.release_records(node, trims, limit));
         }
-        join_all(calls).await.concat()
+        let mut refused = join_all(calls).await.concat();
+        refused.sort_unstable();
+        let mut released = trims.to_vec();
+        released.retain(|(key, _)| refused.binary_search(key).is_err());
+        let mut calls = Vec::new();
+        for hook in &self.deletions {
+            calls.push(hook.before_trim(node, &released, limit));
+        }
+        refused.extend(join_all(calls).await.concat());
+        refused
     }
 
     #[inline]

@@ -216,6 +216,7 @@ async fn compare(node: &Node, leader: NodeId, candidates: &[Candidate]) {
 fn erase(store: &ReplicaStore, stray: &Stray) {
     match store.delete_stray(stray) {
         Ok(()) => {
+            store.remove_earlier_journals();
             dohle_base::info!(dir = %stray.path.display(), bytes = stray.bytes, "deleted a stray log, because its topic was purged");
         }
         Err(error) => warn_of(store, &error),

@@ -135,6 +135,21 @@ pub fn removed_while_disabled() -> Result<()> {
     topic.check()
 }
 
+pub fn trim() -> Result<()> {
+    let broker = Broker::start(OPTIONS)?;
+    let mut topic = Topic::on(&broker, "events", &[ENABLE])?;
+    topic.write(0..10)?;
+    topic.check()?;
+    topic.set(&[("iceberg.commit.interval.ms", "3600000")])?;
+    let sample = "dohle_table_commit_interval_seconds{topic=\"events\"} 3600";
+    wait_for_text(sample, || broker.http_get("/metrics"))?;
+    // The change starts one more step, which should not find the next records.
+    std::thread::sleep(std::time::Duration::from_millis(300));
+    topic.write(10..15)?;
+    broker.client_command(&["topics", "truncate", "events", "--yes"])?;
+    topic.check()
+}
+
 pub fn topic_deletion() -> Result<()> {
     let broker = Broker::start(OPTIONS)?;
     for (name, is_broken) in [("complete", false), ("broken", true)] {
@@ -152,6 +167,14 @@ pub fn topic_deletion() -> Result<()> {
             }
         }
         topic.write(10..15)?;
+        if is_broken {
+            let refused = broker.client_command(&["topics", "delete", name]);
+            ensure!(
+                refused.is_err_and(|error| format!("{error:#}").contains("lacks the last records")),
+                "the deletion has outrun the table"
+            );
+            topic.set(&[("iceberg.retention.wait.ms", "0")])?;
+        }
         broker.client_command(&["topics", "delete", name])?;
         if is_broken {
             wait_for_text(

@@ -47,7 +47,8 @@ pub const LARGE_SEGMENT_RECORDS: i64 = 18;
 
 /// The number of segments in a page of a segment list.
 const PAGE_SEGMENTS: usize = 256;
-const BROKER_OPTIONS: [&str; 9] = [
+const BROKER_OPTIONS: [&str; 10] = [
+    "log.deletion.grace.ms=0",
     "remote.log.manager.task.interval.ms=100",
     "remote.fetch.max.wait.ms=100",
     "log.retention.check.interval.ms=100",

@@ -18,7 +18,7 @@ use crate::broker::{Broker, run_dohle};
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::spoken;
 
-pub(super) const SCENARIOS: [(&str, OnBroker); 15] = [
+pub(super) const SCENARIOS: [(&str, OnBroker); 20] = [
     ("kept_files_survive_a_crash_and_are_not_copied", crash),
     ("kept_files_have_every_acknowledged_record", under_load),
     ("kept_files_undo_a_trim", trim),
@@ -36,7 +36,18 @@ pub(super) const SCENARIOS: [(&str, OnBroker); 15] = [
         "kept_files_outlast_an_incomplete_restore",
         skipped_partition,
     ),
-    ("kept_files_need_the_option", without_option),
+    ("kept_files_and_all_other_copies_are_purged", purged_copies),
+    ("kept_files_need_a_period", without_period),
+    ("kept_files_undo_a_shortened_retention", shortened_retention),
+    ("kept_files_undo_a_shortened_default", shortened_default),
+    (
+        "kept_files_of_a_recreated_name_are_bounded",
+        recreation_loop,
+    ),
+    (
+        "kept_files_of_constant_trims_give_way_first",
+        constant_trims,
+    ),
     ("kept_files_of_replicas_that_were_down", stopped_replicas),
     ("kept_files_of_replicas_that_were_lost", lost_replicas),
     (
@@ -45,8 +56,7 @@ pub(super) const SCENARIOS: [(&str, OnBroker); 15] = [
     ),
 ];
 
-const OPTIONS: [&str; 3] = [
-    "log.deletion.grace.ms=3600000",
+const OPTIONS: [&str; 2] = [
     "offsets.topic.num.partitions=1",
     "auto.create.topics.enable=false",
 ];
@@ -54,7 +64,7 @@ const SMALL_SEGMENTS: (&str, &str) = ("internal.segment.bytes", "1024");
 
 /// A broker with the topic `orders`, in which the group `readers` is at offset 2.
 fn with_orders(options: &[&str]) -> Result<Broker> {
-    let broker = Broker::start(&[&OPTIONS, options].concat())?;
+    let broker = Broker::start(&[&OPTIONS[..], options].concat())?;
     let address = &broker.address;
     spoken::create(address, "orders", &[1], &[SMALL_SEGMENTS])?;
     spoken::write(address, "orders", -1, &values("orders"))?;
@@ -143,6 +153,76 @@ fn trim(_shared: &str) -> Result<()> {
     ensure_values(&broker, "orders", &acknowledged)?;
     ensure!(committed(&broker)? == 2, "the group's offset is lost");
     Ok(())
+}
+
+/// Waits until the retention has emptied `orders`, and restores it.
+fn undo_retention(broker: &Broker) -> Result<()> {
+    let first = broker.data_dir().join("orders-0/00000000000000000000.log");
+    wait::soon("the log loses its records", || {
+        Ok(!first.exists() && run(broker, "consume orders --raw")?.is_empty())
+    })?;
+    let restore = "topics restore orders --replace --config retention.ms=30d --yes";
+    run(broker, restore)?;
+    ensure_values(broker, "orders", &values("orders"))
+}
+
+fn shortened_retention(_shared: &str) -> Result<()> {
+    let broker = with_orders(&["log.retention.check.interval.ms=50"])?;
+    run(&broker, "configs set broker log.retention.ms=1s")?;
+    undo_retention(&broker)
+}
+
+fn shortened_default(_shared: &str) -> Result<()> {
+    let mut broker = with_orders(&["log.retention.check.interval.ms=50"])?;
+    broker.end(Signal::TERM)?;
+    broker.set("log.retention.ms=1000");
+    broker.launch()?;
+    undo_retention(&broker)
+}
+
+fn recreation_loop(_shared: &str) -> Result<()> {
+    let broker = with_orders(&[])?;
+    let kept = || Ok::<_, anyhow::Error>(directories(&broker.data_dir())?.len());
+    // Deletions within one second can get the same date, and then share their fate.
+    for _ in 0..13 {
+        spoken::delete(&broker.address, "orders")?;
+        std::thread::sleep(std::time::Duration::from_millis(1200));
+        spoken::create(&broker.address, "orders", &[1], &[])?;
+    }
+    spoken::delete(&broker.address, "orders")?;
+    wait::soon("only the first and the last ten remain", || {
+        Ok(kept()? == 11)
+    })?;
+    ensure!(kept_bytes(&broker)? > 0.0, "the first topic is gone");
+    Ok(())
+}
+
+fn constant_trims(_shared: &str) -> Result<()> {
+    let mut broker = with_orders(&[])?;
+    run(&broker, "topics delete orders")?;
+    spoken::create(&broker.address, "queue", &[1], &[SMALL_SEGMENTS])?;
+    for _ in 0..3 {
+        spoken::write(&broker.address, "queue", -1, &values("queue"))?;
+        run(&broker, "topics truncate queue --yes")?;
+    }
+    let listed = run(&broker, "topics restore --json")?;
+    let orders = listed.lines().find(|line| line.contains("orders"));
+    let orders: Value = serde_json::from_str(orders.context("orders is not listed")?)?;
+    let orders = orders["id"].as_str().context("no id")?;
+    broker.end(Signal::TERM)?;
+    let disk = rustix::fs::statvfs(broker.data_dir())?;
+    let minimum = disk.f_bavail * disk.f_frsize / 4 * 3;
+    broker.set(&format!("log.dirs.min.free.bytes={minimum}"));
+    broker.launch()?;
+    wait_until_gone(&broker)?;
+    wait::eventually("the deleted topic is evicted last", || {
+        let log = fs::read_to_string(broker.log())?;
+        let is_eviction = |line: &&str| line.contains("before the end of its grace period");
+        let evictions = Vec::from_iter(log.lines().filter(is_eviction));
+        let position = evictions.iter().position(|line| line.contains(orders));
+        ensure!(position == Some(1), "{evictions:?}");
+        Ok(())
+    })
 }
 
 fn damage(_shared: &str) -> Result<()> {
@@ -262,6 +342,31 @@ fn expiry(_shared: &str) -> Result<()> {
     ensure_refused(&broker, "topics restore orders", "no deleted topic orders")
 }
 
+fn has_text(dir: &Path, text: &str) -> bool {
+    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.any(|entry| match fs::read(entry.path()) {
+        Ok(bytes) => String::from_utf8_lossy(&bytes).contains(text),
+        Err(_) => has_text(&entry.path(), text),
+    })
+}
+
+fn purged_copies(_shared: &str) -> Result<()> {
+    let volume = tempfile::tempdir()?;
+    let option = format!("log.durable.journal.dir={}", volume.path().display());
+    let mut broker = with_orders(&[&option])?;
+    wait::soon("the journal has a record", || {
+        spoken::write(&broker.address, "orders", -1, &["secret".to_owned()])?;
+        Ok(has_text(volume.path(), "secret"))
+    })?;
+    broker.end_anyhow(Signal::KILL)?;
+    broker.launch()?;
+    run(&broker, "topics truncate orders --yes")?;
+    run(&broker, "topics purge orders --yes")?;
+    wait::soon("no file has the record", || {
+        Ok(!has_text(volume.path(), "secret") && !has_text(&broker.data_dir(), "secret"))
+    })
+}
+
 fn full_disk(_shared: &str) -> Result<()> {
     let mut broker = with_orders(&["log.segment.delete.delay.ms=0"])?;
     run(&broker, "topics delete orders")?;
@@ -278,7 +383,7 @@ fn full_disk(_shared: &str) -> Result<()> {
     ensure_refused(&broker, "topics restore orders", "because of a full")
 }
 
-fn without_option(_shared: &str) -> Result<()> {
+fn without_period(_shared: &str) -> Result<()> {
     let broker = with_orders(&["log.deletion.grace.ms=0", "log.segment.delete.delay.ms=0"])?;
     run(&broker, "topics delete orders")?;
     wait_until_gone(&broker)?;

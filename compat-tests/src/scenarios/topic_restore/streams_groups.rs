@@ -20,7 +20,6 @@ const LEAVES: i64 = -1;
 
 fn from_files(_shared: &str) -> Result<()> {
     let broker = Broker::start(&[
-        "log.deletion.grace.ms=3600000",
         "offsets.topic.num.partitions=1",
         "auto.create.topics.enable=false",
     ])?;

@@ -1,7 +1,7 @@
 //! Writes a share group's undeliverable records to its dead letter queue (KIP-1191), each with its origin and the reason.
 //!
-//! The records are archived afterward. An unreachable queue is retried; a queue that does not exist or rejects a record does not block the
-//! group. Interrupted writes are repeated, so the queue may contain duplicates.
+//! The records are archived afterward. While the queue is unreachable, missing or misconfigured, they stay unfinished, and the write is retried.
+//! Interrupted writes are repeated, so the queue may contain duplicates.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +48,7 @@ enum DeadLetterError {
     #[error("cannot create dead letter queue {0}: {1}")]
     CreateFailed(String, ApiError),
     #[error("cannot connect to the other brokers: {0}")]
-    PermanentFailure(String),
+    NoClient(String),
     #[error(transparent)]
     Client(#[from] ClientError),
     #[error("cannot read the original records: {0}")]
@@ -57,38 +57,24 @@ enum DeadLetterError {
     TooLong,
 }
 
-impl DeadLetterError {
-    /// Whether a retry can succeed without operator action.
-    fn is_retriable(&self) -> bool {
-        match self {
-            Self::Internal(_) | Self::Prefix(..) | Self::Missing(_) | Self::NoQueue(_) => false,
-            Self::PermanentFailure(_) => false,
-            Self::CreateFailed(_, refusal) => refusal.error.is_retriable(),
-            // A login can fail temporarily, because a broker that has just restarted has a new process key.
-            Self::Client(ClientError::Connection { .. } | ClientError::Login { .. }) => true,
-            Self::Client(error) => error.is_retriable(),
-            Self::Unread(_) | Self::TooLong => true,
-        }
-    }
-}
-
 /// The outcome for a record that was bound for the dead-letter queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DeadLetterOutcome {
     Written,
     /// The dead letter only has the record's location, because the record is gone or too large to copy.
     WithoutRecord,
-    Lost,
+    /// The write is retried. This outcome counts attempts, and not records.
+    Failed,
 }
 
 impl DeadLetterOutcome {
-    pub(super) const ALL: [Self; 3] = [Self::Written, Self::WithoutRecord, Self::Lost];
+    pub(super) const ALL: [Self; 3] = [Self::Written, Self::WithoutRecord, Self::Failed];
 
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Written => "written",
             Self::WithoutRecord => "without_record",
-            Self::Lost => "lost",
+            Self::Failed => "failed",
         }
     }
 }
@@ -158,13 +144,8 @@ impl Queue<'_> {
         if are_several {
             return Ok(None);
         }
-        match self.send(letters, false).await {
-            Ok(()) => Ok(Some(DeadLetterOutcome::WithoutRecord)),
-            Err(error) if error.code().is_some_and(|code| !code.is_retriable()) => {
-                Ok(Some(DeadLetterOutcome::Lost))
-            }
-            Err(error) => Err(error),
-        }
+        self.send(letters, false).await?;
+        Ok(Some(DeadLetterOutcome::WithoutRecord))
     }
 }
 
@@ -183,7 +164,9 @@ impl LedShare {
         let group = &*self.key.group;
         match written.await.unwrap_or(Err(DeadLetterError::TooLong)) {
             Ok(()) => {}
-            Err(error) if error.is_retriable() => {
+            Err(error) => {
+                let failed = DeadLetterOutcome::Failed;
+                *context.shares.letters.lock().entry(failed).or_default() += 1;
                 if let Some(unlogged) = context
                     .shares
                     .dead_letter_log_limit
@@ -196,13 +179,6 @@ impl LedShare {
                 tokio::time::sleep(RETRY_AFTER).await;
                 // The group may have been deleted meanwhile.
                 self.end_if_stale(context).await;
-            }
-            Err(error) => {
-                dohle_base::warn!(group, partition = %self.partition, %error, "archiving undeliverable records without writing them to the \
-                 share group's dead letter queue");
-                for (first, last, _) in dead {
-                    self.on_dead_letters_written(context, first, last, DeadLetterOutcome::Lost);
-                }
             }
         }
     }
@@ -295,7 +271,7 @@ impl LedShare {
         queue: &mut Queue<'_>,
         letters: &[DeadLetter],
     ) -> Result<(), ClientError> {
-        let (mut parts, mut lost) = (Vec::new(), 0);
+        let mut parts = Vec::new();
         parts.extend(Some(letters).filter(|letters| !letters.is_empty()));
         while let Some(part) = parts.pop() {
             let Some(outcome) = queue.take(part).await? else {
@@ -303,7 +279,6 @@ impl LedShare {
                 parts.extend([back, front]);
                 continue;
             };
-            lost += usize::from(outcome == DeadLetterOutcome::Lost);
             for row in
                 part.chunk_by(|a, b| a.offset + 1 == b.offset && a.lacks_copy == b.lacks_copy)
             {
@@ -317,11 +292,6 @@ impl LedShare {
                     self.on_dead_letters_written(context, first.offset, last.offset, outcome);
                 }
             }
-        }
-        if lost > 0 {
-            let group = &*self.key.group;
-            dohle_base::warn!(group, partition = %self.partition, lost, "the dead letter queue rejected records, which are archived anyway; \
-             check its cleanup.policy and max.message.bytes");
         }
         Ok(())
     }
@@ -344,7 +314,7 @@ fn carrier(context: &ShareContext) -> Result<Arc<Client>, DeadLetterError> {
         return Ok(Arc::clone(client));
     }
     let client = context.cluster.client();
-    let client = client.map_err(|error| DeadLetterError::PermanentFailure(error.to_string()))?;
+    let client = client.map_err(|error| DeadLetterError::NoClient(error.to_string()))?;
     Ok(Arc::clone(kept.insert(Arc::new(client))))
 }
 
@@ -383,31 +353,4 @@ async fn queue(context: &ShareContext, name: &str) -> Result<String, DeadLetterE
         dohle_base::warn!(topic = name, %error, "failed to store the topic defaults of a dead letter queue");
     }
     Ok(name)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn queue_errors_are_retried_unless_they_need_an_operator() {
-        let not_made =
-            |code| DeadLetterError::CreateFailed("dlq.t".into(), ApiError::new(code, ""));
-        let restarted = ClientError::Connection {
-            address: "broker-2:9092".into(),
-            error: dohle_client::connection::ConnectionError::message("it is another server"),
-        };
-        let table = [
-            (restarted.into(), true),
-            (DeadLetterError::TooLong, true),
-            (ClientError::NoBroker(2).into(), true),
-            (not_made(ErrorCode::RequestTimedOut), true),
-            (not_made(ErrorCode::InvalidTopicException), false),
-            (DeadLetterError::Missing("dlq.t".into()), false),
-            (DeadLetterError::NoQueue("dlq.t".into()), false),
-        ];
-        for (error, is_passing) in table {
-            assert_eq!(error.is_retriable(), is_passing, "{error}");
-        }
-    }
 }

@@ -32,7 +32,7 @@ pub enum Tombstones {
     /// The mirror has records that the source has deleted or aborted. Only a forced promotion is possible.
     #[n(2)]
     Missed,
-    /// The comparison exceeded a memory limit, or a transaction is doubtful.
+    /// The comparison exceeded a memory limit, or a transaction is doubtful. Only a forced promotion is possible.
     #[n(3)]
     Unknown,
 }
@@ -82,11 +82,15 @@ pub fn is_compacted(image: &MetadataImage, topic: &str) -> bool {
         .is_some_and(|policy| policy.contains("compact"))
 }
 
-/// Explains why a promotion would restore deleted keys.
+/// Explains why a promotion would or could restore deleted keys.
 pub fn missed_tombstones(image: &MetadataImage, topic: &str) -> Option<String> {
-    let index = *partitions_with(image, topic, Tombstones::Missed).first()?;
+    let first = |state| partitions_with(image, topic, state).first().copied();
+    let (index, has) = match first(Tombstones::Missed) {
+        Some(index) => (index, "has"),
+        None => (first(Tombstones::Unknown)?, "may have"),
+    };
     Some(format!(
-        "{topic}-{index} has records that the source cluster has deleted or aborted, because tombstones or transaction markers \
+        "{topic}-{index} {has} records that the source cluster has deleted or aborted, because tombstones or transaction markers \
          expired before they were copied. Delete the mirror topic to copy it again, or use --as-it-is to promote it with these records"
     ))
 }
@@ -98,4 +102,37 @@ pub(crate) fn on_deletion(
     let keys = topic.partitions().map(|(index, _)| (topic.id, index));
     let stored = keys.filter(|key| CompactedAhead::of(image, *key).is_some());
     stored.map(|key| CompactedAhead::to_record(&key, None))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::ConfigEntry;
+    use crate::testing::{cluster_of, commit, make, topic};
+
+    #[test]
+    fn deleted_keys_that_may_remain_block_a_promotion() {
+        let (mut image, mut compacted) = (cluster_of(&[(1, None)]), topic("t", 1, 1));
+        compacted.configs.push(ConfigEntry {
+            name: "cleanup.policy".into(),
+            value: Some("compact".into()),
+        });
+        let key = (make(&mut image, vec![compacted])[0].id, PartitionId(0));
+        for (tombstones, is_blocked) in [
+            (Tombstones::Copied, false),
+            (Tombstones::Missed, true),
+            (Tombstones::Unknown, true),
+        ] {
+            let record = CompactedAhead {
+                complete_at: Offset(1),
+                tombstones,
+                doubtful_transaction: None,
+            };
+            commit(
+                &mut image,
+                &[CompactedAhead::to_record(&key, Some(&record))],
+            );
+            assert_eq!(missed_tombstones(&image, "t").is_some(), is_blocked);
+        }
+    }
 }

@@ -20,6 +20,8 @@ use dohle_base::types::{NodeId, Offset, PartitionId, TimestampMs, TopicId};
 pub const DELETION_GRACE_OPTION: &str = "log.deletion.grace.ms";
 /// The trims of one partition that have their own time.
 const MAX_TRIMS: usize = 32;
+/// Beyond this number, a broker ends the periods of the oldest deleted topics. Twice as many can be deleted before it has done so.
+pub const MAX_KEPT_TOPICS: usize = 10_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct KeptPartition {
@@ -133,7 +135,7 @@ pub(crate) fn on_deletion(
     is_in_backup: impl Fn(TopicId) -> bool,
 ) -> Vec<Record> {
     let period_ms = image.longest_period_ms(DELETION_GRACE_OPTION);
-    let room = MAX_DELETED_TOPICS.saturating_sub(image.service_keys::<KeptTopic>().count());
+    let room = (2 * MAX_KEPT_TOPICS).saturating_sub(image.service_keys::<KeptTopic>().count());
     let topics = ids.iter().filter_map(|id| image.topic_by_id(*id));
     let kept = topics.filter(|topic| {
         (period_ms > 0 || is_in_backup(topic.id)) && !super::is_internal(&topic.name)
@@ -157,12 +159,13 @@ pub(crate) fn on_deletion(
     kept.take(room).map(|topic| record(topic)).collect()
 }
 
-/// One DeleteRecords request, or several in a row.
+/// One DeleteRecords request, several in a row, or a shortened retention.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Trim {
     /// The times of the first and the last request.
     #[n(0)]
     pub times: (TimestampMs, TimestampMs),
+    /// A shortened retention continues to delete records, so its range ends at `Trim::OPEN_END`.
     #[n(1)]
     pub offsets: Range<Offset>,
     /// As in `KeptTopic`.
@@ -174,9 +177,14 @@ pub struct Trim {
     /// The topic's `delete.retention.ms` then. After that time, a tombstone for one of the records may be gone.
     #[n(4)]
     pub delete_retention_ms: i64,
+    /// The leader had not compared its clock with another one yet. The period begins when a broker has corrected `times`.
+    #[cbor(n(5), default)]
+    pub is_undated: bool,
 }
 
 impl Trim {
+    pub const OPEN_END: Offset = Offset(i64::MAX);
+
     pub fn needs_files(&self) -> bool {
         self.period_ms > 0 || self.is_unsaved
     }
@@ -216,9 +224,15 @@ impl Trims {
                     ..first.offsets.end.max(next.offsets.end);
                 next.period_ms = next.period_ms.max(first.period_ms);
                 next.is_unsaved |= first.is_unsaved;
+                next.is_undated |= first.is_undated;
                 next.delete_retention_ms = next.delete_retention_ms.min(first.delete_retention_ms);
             }
         }
+    }
+
+    /// Whether an application trims the partition all the time, as Kafka Streams does with its repartition topics.
+    pub fn is_routine(&self) -> bool {
+        self.0.len() >= MAX_TRIMS
     }
 
     /// The offsets from the first to the last record whose files must be kept.
@@ -290,9 +304,11 @@ mod tests {
                 period_ms: 1,
                 is_unsaved: false,
                 delete_retention_ms: 0,
+                is_undated: false,
             });
         }
         assert_eq!(trims.0.len(), MAX_TRIMS);
+        assert!(trims.is_routine());
         assert_eq!(trims.kept_offsets(), Offset(0)..Offset(10_000));
         assert!(
             trims

@@ -239,7 +239,9 @@ impl WriteGuard<'_> {
         let is_tiered = self.tier_head().is_some();
         let may_roll = is_tiered && self.usable().and(self.check_settled()).is_ok();
         // The retention of a tiered partition is decided in the metadata.
-        let applies_retention = self.applies_retention() && !is_tiered;
+        let applies_retention =
+            self.applies_retention() && !is_tiered && !self.awaits_grace_period();
+        let keeps_expired = applies_retention && self.keeps_next_records();
         // The wait for a table does not keep segments that DeleteRecords or the tier has released.
         let released = self.log.log_start_offset().min(self.high_watermark);
         let mut bound = self.cleanup_bound().min(limit).max(released);
@@ -249,6 +251,16 @@ impl WriteGuard<'_> {
             if applies_retention && !decides_age {
                 let (_, oversized_below) = log.retention_offsets(bound, now)?;
                 bound = released.max(oversized_below);
+            }
+            if keeps_expired && !log.is_being_cleaned() {
+                let (expired_below, oversized_below) = log.retention_offsets(bound, now)?;
+                let start = expired_below.max(oversized_below);
+                // The segments are deleted like trimmed ones, after their files are kept.
+                if start > log.log_start_offset() {
+                    log.delete_records_before(start)?;
+                    log.reschedule(LogTask::Retention);
+                    return Ok(None);
+                }
             }
             log.release_unwanted_reserve()?;
             if may_roll {

@@ -81,6 +81,12 @@ impl Partition {
         state.table_wait = wait.map(Box::new);
     }
 
+    /// Whether the table still waits for a record below `end`.
+    pub fn is_held_for_table(&self, end: Offset) -> bool {
+        let held = self.state.lock().held_from();
+        held.is_some_and(|held| held < end)
+    }
+
     /// The offsets of each leader epoch in the local log, and whether the log is certainly the leader's complete one. A mirror returns no epochs,
     /// because it may copy missing records again.
     pub fn table_epochs(&self) -> Result<(BTreeMap<i32, Range<i64>>, bool), ErrorCode> {
@@ -131,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn retention_waits_up_to_the_limit_and_delete_records_does_not() {
+    fn retention_waits_up_to_the_limit_for_records_above_the_log_start() {
         let partition = leader();
         let closed_segments = |now| {
             SIMULATED.set(Some(Tick(now)));
@@ -144,6 +150,8 @@ mod tests {
             partition.set_table_wait(Some(TableWait::new("t", Offset(published), 100)));
             assert_eq!(closed_segments(1000), expected);
         }
+        let is_held = |end| partition.is_held_for_table(Offset(end));
+        assert_eq!([2, 3].map(is_held), [false, true]);
         partition
             .with_log(|log| log.delete_records_before(Offset(3)))
             .unwrap();

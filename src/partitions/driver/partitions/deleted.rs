@@ -7,8 +7,10 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
+use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 
 use parking_lot::Mutex;
 
@@ -38,6 +40,10 @@ pub(super) struct Deleted {
     renamed: Mutex<Vec<Removed>>,
     /// Held until the logs that were taken from `renamed` are described.
     finishing: Mutex<()>,
+    /// A background thread has yet to begin its work, so a further deletion needs none.
+    is_scheduled: AtomicBool,
+    /// Held by the background thread that is working.
+    working: Mutex<()>,
 }
 
 /// Requests and threads can hold a removed partition for a while, so one sweep is not enough.
@@ -76,17 +82,24 @@ impl Partitions {
     /// Called after a commit that deleted topics.
     pub(super) fn schedule_renames(&self) {
         let (deleted, logs) = (Arc::clone(&self.deleted), Arc::clone(&self.logs));
-        let (rename, supervisor) = (move || deleted.finish_all(&logs), self.supervisor().clone());
+        let supervisor = self.supervisor().clone();
+        let rename = move || {
+            let _working = deleted.working.lock();
+            deleted.is_scheduled.store(false, SeqCst);
+            deleted.finish_all(&logs);
+        };
         let thread = std::thread::Builder::new().name("log-delete".into());
         let named = self.deleted.named.lock();
         let is_quick = named.len() < MANY_LOGS && named.values().all(|removed| !removed.is_kept);
         drop(named);
         if is_quick {
-            self.deleted.rename_all(&self.logs);
-        } else if thread
-            .spawn(move || supervisor.run_until_done("log-delete", rename))
-            .is_err()
+            self.deleted.rename_all(&self.logs, None);
+        } else if !self.deleted.is_scheduled.swap(true, SeqCst)
+            && thread
+                .spawn(move || supervisor.run_until_done("log-delete", rename))
+                .is_err()
         {
+            self.deleted.is_scheduled.store(false, SeqCst);
             self.rename_deleted();
         }
     }
@@ -98,6 +111,11 @@ impl Partitions {
 
     /// Renames a deleted partition now, because a new topic needs its name.
     pub(super) fn release_name(&self, name: &TopicPartition) {
+        // Kept logs need flushes, which take less time together.
+        let is_kept = self.deleted.named.lock().get(name).map(|own| own.is_kept);
+        if is_kept == Some(true) {
+            self.deleted.rename_all(&self.logs, Some(name));
+        }
         let mut named = self.deleted.named.lock();
         if let Some(removed) = named.remove(name) {
             self.deleted.rename(removed, &self.logs);
@@ -113,10 +131,15 @@ impl Deleted {
         }
     }
 
-    fn rename_all(&self, logs: &LogManager) {
+    /// With `from`, renames only that partition and the next few of its topic.
+    fn rename_all(&self, logs: &LogManager, from: Option<&TopicPartition>) {
         loop {
             let named = self.named.lock();
-            let some = named.iter().take(SYNC_THREADS);
+            let start = from.map_or(Bound::Unbounded, Bound::Included);
+            let some = named
+                .range::<TopicPartition, _>((start, Bound::Unbounded))
+                .take_while(|(name, _)| from.is_none_or(|from| from.topic == name.topic))
+                .take(SYNC_THREADS);
             let some = Vec::from_iter(some.map(|(name, removed)| (name.clone(), removed.clone())));
             drop(named);
             if some.is_empty() {
@@ -135,11 +158,14 @@ impl Deleted {
                 // Unlock fairly. Otherwise, topics that are being created concurrently would each wait a long time for this lock.
                 parking_lot::MutexGuard::unlock_fair(named);
             }
+            if from.is_some() {
+                return;
+            }
         }
     }
 
     fn finish_all(&self, logs: &LogManager) {
-        self.rename_all(logs);
+        self.rename_all(logs, None);
         let _finishing = self.finishing.lock();
         let renamed = std::mem::take(&mut *self.renamed.lock());
         parallel::for_each(

@@ -2,12 +2,16 @@
 //!
 //! The service that restores topics reads the kept logs, and discards them when their period has ended.
 
+use std::cmp::Reverse;
 use std::io;
+use std::path::Path;
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 use super::{Partitions, Slot};
 use crate::partition::Partition;
+use crate::storage::maintenance::{delete_old_segments, delete_old_segments_of};
+use dohle_base::kept_log::{KeptKind, KeptLog};
 use dohle_base::parallel;
 use dohle_base::types::{PartitionId, TimestampMs, TopicId, TopicPartition};
 use dohle_controller::kept_topics::{KeptTopic, Trims};
@@ -19,6 +23,8 @@ use dohle_tiered_logic::topic_restore::Part;
 
 /// Kept logs are evicted while a disk has less than twice its minimum free space, plus what producers can write until the next check.
 const EVICTION_MARGIN_BYTES: u64 = 256 << 20;
+/// The number of logs that one check evicts from a disk with too few inodes.
+const EVICTIONS_FOR_INODES: usize = 64;
 
 /// Whether this replica should adopt files.
 pub(super) enum Adoption {
@@ -29,7 +35,7 @@ pub(super) enum Adoption {
 }
 
 impl Partitions {
-    fn online_stores(&self) -> impl Iterator<Item = &ReplicaStore> {
+    pub(super) fn online_stores(&self) -> impl Iterator<Item = &ReplicaStore> {
         let stores = self.logs.stores().iter();
         stores.filter(|store| store.dir().is_online())
     }
@@ -50,8 +56,13 @@ impl Partitions {
 
     pub(super) fn apply_trims(&self, image: &MetadataImage, delta: &MetadataDelta) {
         for key in delta.service_records::<Trims>() {
+            let trims = Trims::of(image, key);
+            match trims.0.len() {
+                0 => self.upkeep.trim_counts.lock().remove(&key),
+                count => self.upkeep.trim_counts.lock().insert(key, count),
+            };
             if let Slot::Held(partition) = self.slot(key.0, key.1) {
-                partition.set_trimmed(Trims::of(image, key).kept_offsets());
+                partition.set_trimmed(trims.kept_offsets());
             }
         }
     }
@@ -138,24 +149,72 @@ impl Partitions {
         Ok(Adoption::Lost)
     }
 
-    /// Deletes the oldest kept logs of the directories that are nearly full. Blocks on the disk.
-    pub(crate) fn evict_kept(&self) {
+    /// Deletes the segments below the log start offsets of a topic, all files that await their deletion, and the journals of earlier runs. Blocks on the disk.
+    pub fn erase_deleted(&self, topic: TopicId) {
+        let mut partitions = self.all();
+        partitions.retain(|partition| partition.topic_id == topic && partition.is_online());
+        for partition in partitions {
+            if let Err(error) = partition.with_log(PartitionLog::roll_if_all_deleted) {
+                dohle_base::warn!(%partition, %error, "cannot roll a segment that has only purged records");
+            }
+            delete_old_segments_of(self, &partition, self.deletion_clock().now().deletion);
+        }
         for store in self.online_stores() {
+            store.remove_earlier_journals();
+            self.logs.remove_doomed_in(store.dir());
+        }
+    }
+
+    /// Deletes kept logs of the directories that are nearly full. Blocks on the disk.
+    pub(crate) fn evict_kept(&self) {
+        for store in self.online_stores().filter(|store| store.has_kept()) {
             let (dir, space) = (store.dir().path(), store.dir().space());
             let wanted = space
                 .floor()
                 .saturating_mul(2)
                 .saturating_add(EVICTION_MARGIN_BYTES);
             let lacks_bytes = || self.logs.space(dir).is_ok_and(|now| now.usable < wanted);
-            let mut is_short = store.has_kept() && (space.low_inodes().is_some() || lacks_bytes());
-            while is_short && let Some(log) = store.evict_kept() {
-                dohle_base::warn!(
-                    dir = %dir.display(), topic_id = %log.topic_id, partition = %log.partition.0, bytes = log.bytes(),
-                    "deleted a kept log before the end of its grace period, because the disk is nearly full"
-                );
-                is_short = lacks_bytes();
+            let for_inodes = space.low_inodes().map_or(0, |_| EVICTIONS_FOR_INODES);
+            if for_inodes == 0 && !lacks_bytes() {
+                continue;
+            }
+            // An eviction frees nothing while the log still has a link to the segment, and the next eviction would then hit another log.
+            let now = self.deletion_clock().now().deletion;
+            delete_old_segments(self, now, |own| own.path() == dir);
+            self.logs.remove_doomed_in(store.dir());
+            for (evicted, (trims, folder)) in self.eviction_order(store).into_iter().enumerate() {
+                if evicted >= for_inodes && !lacks_bytes() {
+                    break;
+                }
+                store.evict_kept(&folder);
+                log_eviction(dir, &folder.log, trims);
             }
         }
+    }
+
+    /// The unpinned logs, each with the number of trims that have produced it. The more often a partition is trimmed, the less likely is a mistake, so
+    /// its logs come first. Among equals, the oldest comes first.
+    fn eviction_order(&self, store: &ReplicaStore) -> Vec<(usize, Arc<KeptFolder>)> {
+        let (folders, counts) = (store.kept(None), self.upkeep.trim_counts.lock());
+        let unpinned = folders.into_iter().filter(|folder| !folder.is_pinned());
+        let mut ranked = Vec::from_iter(unpinned.map(|folder| {
+            let count = counts.get(&folder.log.key()).copied();
+            let count = count.filter(|_| folder.log.kind == KeptKind::Trimmed);
+            (count.unwrap_or(1), folder)
+        }));
+        drop(counts);
+        ranked.sort_by_key(|(count, own)| (Reverse(*count), own.log.time, own.log.offsets.start));
+        ranked
+    }
+}
+
+fn log_eviction(dir: &Path, log: &KeptLog, trims: usize) {
+    static REPEATED: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
+    if trims == 1 || REPEATED.admit(Instant::now()).is_some() {
+        dohle_base::warn!(
+            dir = %dir.display(), topic_id = %log.topic_id, partition = %log.partition.0, bytes = log.bytes(),
+            "deleted a kept log before the end of its grace period, because the disk is nearly full"
+        );
     }
 }
 

@@ -513,9 +513,6 @@ fn log_cleaning(
             "compaction skipped batches that are too large to decompress; later tombstones are retained as well"
         );
     }
-    if stats.keyless_records > 0 {
-        dohle_base::warn!(%partition, records = stats.keyless_records, "removed records without a key from a compacted topic");
-    }
 }
 
 impl CleaningHost for Run<'_> {

@@ -24,6 +24,8 @@ impl Partitions {
     /// Flushes and closes every log. Returns the directories in which that failed.
     pub fn close_all(&self) -> BTreeSet<PathBuf> {
         self.rename_deleted();
+        // The next start compares its options with the checkpoint that this writes.
+        self.review_retention();
         let unclean = parking_lot::Mutex::new(self.retry_cuts());
         let stores = self.logs().stores();
         parallel::for_each(stores.iter().collect(), stores.len(), |store| {

@@ -270,6 +270,11 @@ fn delete_aged_segments(partitions: &Partitions, wall: TimestampMs, continues: i
 pub fn delete_old_segments_of(partitions: &Partitions, partition: &Partition, now: TimestampMs) {
     partitions.keep_trimmed(partition, now);
     let mut renamed = partition.delete_old_segments(now);
+    // In the grace period of a shortened retention, the first call only moves the log start offset.
+    if matches!(renamed, Ok(None)) && partition.has_unkept_records() {
+        partitions.keep_trimmed(partition, now);
+        renamed = partition.delete_old_segments(now);
+    }
     if let Ok(Some(files)) = &mut renamed {
         // The deadline is tested by the wall clock.
         let lead_ms = partitions.deletion_clock().now().lead_ms();

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicU32;
 use parking_lot::Mutex;
 
 use super::deletion_clock::DeletionClock;
+use crate::partitions::retention_changes::RetentionChanges;
 use dohle_base::fairness::Pool;
 use dohle_base::memory::Budget;
 use dohle_base::types::{PartitionId, TopicId, TopicPartition};
@@ -27,6 +28,9 @@ pub(crate) struct Upkeep {
     pub remaining_sweeps: AtomicU32,
     /// The first partitions whose old copies this process has discarded, for `dohle explain`.
     pub recopied: Mutex<Vec<TopicPartition>>,
+    /// How often each partition was trimmed in the grace period, up to the limit of `Trims`.
+    pub trim_counts: Mutex<BTreeMap<(TopicId, PartitionId), usize>>,
+    pub retention_changes: RetentionChanges,
 }
 
 impl Upkeep {
@@ -39,6 +43,8 @@ impl Upkeep {
             postponed: Mutex::default(),
             remaining_sweeps: AtomicU32::new(0),
             recopied: Mutex::default(),
+            trim_counts: Mutex::default(),
+            retention_changes: RetentionChanges::default(),
         }
     }
 

@@ -62,8 +62,6 @@ pub struct CleanerStats {
     pub bytes_written: u64,
     pub records_read: u64,
     pub records_written: u64,
-    /// Records that were removed because they have no key.
-    pub keyless_records: u64,
     /// Batches that were too large to decompress, and were kept unchanged.
     pub oversized_batches: u64,
     /// The used fraction of `log.cleaner.dedupe.buffer.size`, from 0 to 1.
@@ -635,7 +633,6 @@ impl Copying<'_> {
             stats.bytes_written += (write.len() - before) as u64;
             stats.records_read += found.records_read;
             stats.records_written += found.records_kept;
-            stats.keyless_records += found.keyless;
             if found.is_oversized {
                 stats.oversized_batches += 1;
                 rules.retains_tombstones = true;

@@ -1,6 +1,7 @@
 //! Filters one batch during compaction. It uses no files, but a large batch waits for its memory in `decompressed`.
 //!
-//! The behavior follows Kafka's `Cleaner` and `MemoryRecords.filterTo`. A record is kept if no later record has its key. Tombstones, and
+//! The behavior follows Kafka's `Cleaner` and `MemoryRecords.filterTo`, except that records without a key are kept. Any other record is kept
+//! if no later record has its key. Tombstones, and
 //! markers of transactions with no remaining data, are kept until the batch's delete horizon. The first compaction to see them writes the
 //! horizon into the batch (KIP-534: an attribute bit, with the time in place of the base timestamp).
 //!
@@ -54,8 +55,6 @@ pub(super) struct Filtered {
     pub(super) header: Option<BatchHeader>,
     pub(super) records_read: u64,
     pub(super) records_kept: u64,
-    /// Records without a key. They are invalid in a compacted log, and are removed.
-    pub(super) keyless: u64,
     /// The batch exceeds the decompression limit, and is kept unchanged.
     pub(super) is_oversized: bool,
 }
@@ -102,7 +101,7 @@ impl BatchFilter {
                 });
             };
             records = within;
-            tombstones = self.select(rules, header, records, &mut found)?;
+            tombstones = self.select(rules, header, records)?;
         }
         found.records_kept = self.kept_count() as u64;
         let marker_of_nothing = header.is_control() && may_discard;
@@ -144,14 +143,13 @@ impl BatchFilter {
         rules: &FilterRules<'_>,
         header: &BatchHeader,
         records: &[u8],
-        found: &mut Filtered,
     ) -> Result<bool, BatchError> {
         let mut rest = records;
         let mut tombstones = false;
         for _ in 0..header.records_count {
             let record = raw_record::next(&mut rest)?;
-            let is_kept = header.is_control() || rules.retains(header, &record, found);
-            tombstones |= is_kept && !record.has_value;
+            let is_kept = header.is_control() || rules.retains(header, &record);
+            tombstones |= is_kept && record.key.is_some() && !record.has_value;
             self.kept.push(is_kept);
         }
         Ok(tombstones)
@@ -231,14 +229,14 @@ impl FilterRules<'_> {
             })
     }
 
-    fn retains(&self, header: &BatchHeader, record: &RawRecord<'_>, found: &mut Filtered) -> bool {
+    fn retains(&self, header: &BatchHeader, record: &RawRecord<'_>) -> bool {
         let offset = header.base_offset.plus(i64::from(record.offset_delta));
         if offset > self.map.latest() {
             return true;
         }
+        // Such a record is from before the topic was compacted, and no later record replaces it.
         let Some(key) = record.key else {
-            found.keyless += 1;
-            return false;
+            return true;
         };
         if self.map.get(key).is_some_and(|latest| offset < latest) {
             return false;

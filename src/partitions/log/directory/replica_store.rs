@@ -30,6 +30,7 @@ mod moves;
 mod old_snapshots;
 mod relocated;
 mod replaced;
+pub(crate) mod retention_checkpoint;
 mod start;
 pub(crate) mod stopped;
 pub(crate) mod stray_list;

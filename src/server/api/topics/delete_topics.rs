@@ -292,20 +292,26 @@ async fn delete(
     mut verdicts: Vec<Verdict>,
     timeout_ms: i32,
 ) -> (Vec<Verdict>, i32) {
-    let ids: Vec<TopicId> = verdicts
-        .iter()
-        .filter(|verdict| verdict.outcome.is_ok())
-        .map(|verdict| verdict.id)
-        .collect();
+    let pending = |verdicts: &[Verdict]| {
+        let allowed = verdicts.iter().filter(|verdict| verdict.outcome.is_ok());
+        Vec::from_iter(allowed.map(|verdict| verdict.id))
+    };
+    let mut ids = pending(&verdicts);
+    if !ids.is_empty() {
+        // A negative timeout is unlimited.
+        let limit = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(u64::MAX) / 2);
+        let hooks = &ctx.node.hooks;
+        let mut refused = BTreeMap::from_iter(hooks.prepare_deletion(&ctx.node, &ids, limit).await);
+        for verdict in verdicts.iter_mut().filter(|own| own.outcome.is_ok()) {
+            if let Some(reason) = refused.remove(&verdict.id) {
+                verdict.outcome = Err(ApiError::new(ErrorCode::PolicyViolation, reason));
+            }
+        }
+        ids = pending(&verdicts);
+    }
     if ids.is_empty() {
         return (verdicts, 0);
     }
-    // A negative timeout is unlimited.
-    let limit = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(u64::MAX) / 2);
-    ctx.node
-        .hooks
-        .prepare_deletion(&ctx.node, &ids, limit)
-        .await;
     let count = ids.len();
     let command = Command::DeleteTopics(ids);
     let (reply, throttle_ms) = submit_with_quota(ctx, command, timeout_ms, REFUSED_SINCE).await;

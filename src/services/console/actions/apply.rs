@@ -248,7 +248,10 @@ async fn execute(form: Form<'_>, name: &str, effect: Effect) -> Result<(), PageE
         }
         Effect::Partitions(command) => {
             if let Command::DeleteTopics(ids) = &*command {
-                node.hooks.prepare_deletion(node, ids, TIMEOUT / 2).await;
+                let mut refused = node.hooks.prepare_deletion(node, ids, TIMEOUT / 2).await;
+                if let Some((_, reason)) = refused.pop() {
+                    return Err(PageError::Conflict(reason));
+                }
             }
             let outcome = submit(node, charged(form.viewer, node, command)).await;
             outcome.map_err(|error| PageError::Conflict(message_of(error)))

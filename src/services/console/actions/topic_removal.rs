@@ -264,10 +264,10 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
     let of_services = service_warnings(form).await?;
     let consequence = match is_deletion {
         true => {
-            "The topic, its records and the offsets that groups have committed for it are deleted permanently unless remote.log.backup.grace.ms keeps their backup. A client may create the topic again if auto.create.topics.enable is set."
+            "The topic, its records and the offsets that groups have committed for it are deleted. A client may create the topic again if auto.create.topics.enable is set."
         }
         false => {
-            "These records are deleted permanently unless remote.log.backup.grace.ms keeps their backup. Groups skip those that they have not read. Records written after this preview are kept, and so are the topic's options."
+            "These records are deleted. Groups skip those that they have not read. Records written after this preview are kept, and so are the topic's options."
         }
     };
     let content = html! {
@@ -280,6 +280,7 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
         (groups)
         (cluster.producers)
         (warning(consequence))
+        (undo_note(name))
         (of_services)
         @if topic.is_mirrored() { (warning("This is a mirror topic of a cluster link. The source cluster's topic is not deleted.")) }
         @if name == dohle_registry::TOPIC { (warning("This topic stores the schemas of the schema registry. Records that were written with these schemas can no longer be decoded.")) }
@@ -323,4 +324,12 @@ pub(super) fn prepare_delete(form: Form<'_>) -> Result<Change, PageError> {
         effect: Effect::Partitions(Box::new(Command::DeleteTopics(vec![topic.id]))),
         details: format!("id={}", topic.id),
     })
+}
+
+/// Whether the deletion of a topic or of its records can be undone.
+pub(super) fn undo_note(topic: &str) -> Markup {
+    html! { p {
+        @if dohle_controller::topics::is_internal(topic) { "This cannot be undone." }
+        @else { "The Restore page can undo this within log.deletion.grace.ms, which is a day by default, unless the brokers need the disk space." }
+    } }
 }

@@ -104,7 +104,8 @@ async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
         } }
         (affected)
         @for text in &warnings { (warning(text)) }
-        (warning("These records are deleted permanently unless remote.log.backup.grace.ms keeps their backup. Groups skip those that they have not read."))
+        (warning("These records are deleted. Groups skip those that they have not read."))
+        (topic_removal::undo_note(form.name()))
         (form.typed_name())
     };
     let offsets: Offsets = rows

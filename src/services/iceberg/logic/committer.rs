@@ -583,6 +583,7 @@ mod tests {
             max_metadata_bytes: None,
             is_max_metadata_bytes_set: false,
             max_compaction_lag_ms: None,
+            allows_stale_rows: false,
             is_maintained: true,
             jobs_per_broker: 1,
         };

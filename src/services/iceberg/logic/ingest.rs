@@ -81,6 +81,7 @@ async fn send_jobs(
         takeovers: Vec::new(),
         epochs: BTreeMap::new(),
         missed: Vec::new(),
+        pauses_at_bad_updates: !settings.allows_stale_rows,
         target_file_bytes: settings.target_file_bytes,
         duration_ms: settings
             .commit_interval_ms

@@ -64,6 +64,9 @@ pub struct Job {
     /// The due ranges of the partitions.
     #[serde(default)]
     pub(crate) missed: Vec<(i32, Missed)>,
+    /// See `Settings::allows_stale_rows`.
+    #[serde(default)]
+    pub(crate) pauses_at_bad_updates: bool,
     pub(crate) target_file_bytes: usize,
     /// The job starts no read after this time.
     pub(crate) duration_ms: i64,
@@ -128,6 +131,8 @@ enum Pause {
     Schema(SchemaId),
     KeySchema(SchemaId),
     Columns(Columns),
+    /// Stops only this partition.
+    BadUpdate(TableError),
     Failed(TableError),
 }
 
@@ -532,6 +537,7 @@ impl Work<'_> {
             match pause {
                 None => return Ok(true),
                 Some(Pause::Failed(error)) => return Err(error),
+                Some(Pause::BadUpdate(error)) => return Ok(self.fail(error)),
                 Some(Pause::Flush) => {
                     self.rows.flush().await?;
                     self.dead_letters.flush().await?;
@@ -605,6 +611,18 @@ impl Work<'_> {
         match written {
             Ok(written) if is_upsert => self.keys.on_change(record, key.as_ref(), event, written),
             Ok(_) => {}
+            // A record without a key replaces no row. An omitted record may have one.
+            Err(reason)
+                if is_upsert
+                    && self.job.pauses_at_bad_updates
+                    && (record.key.is_some() || record.omission.is_some()) =>
+            {
+                return Err(Pause::BadUpdate(TableError::invalid(format!(
+                    "partition {} is paused at offset {}, because that update cannot be applied: {reason:.MAX_REASON_CHARS$}. To write it to the \
+                     dead-letter table and keep the key's previous row, set the topic's iceberg.stale.rows.allowed to true",
+                    record.partition, record.offset
+                ))));
+            }
             Err(reason) => {
                 if is_event {
                     self.keys.on_rejected_event(record);

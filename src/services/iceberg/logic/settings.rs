@@ -41,6 +41,8 @@ pub struct Settings {
     pub is_max_metadata_bytes_set: bool,
     /// How long deleted rows may remain in the current data files. `None` is unlimited.
     pub max_compaction_lag_ms: Option<i64>,
+    /// An update that cannot be applied becomes a dead letter, instead of pausing its partition.
+    pub allows_stale_rows: bool,
     pub is_maintained: bool,
     /// The number of jobs among which a broker's partitions are divided while the table has a backlog.
     pub jobs_per_broker: usize,

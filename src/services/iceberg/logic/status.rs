@@ -190,7 +190,7 @@ impl TableStatus {
     /// For the deletion of the topic. It does not depend on the lag, which is measured only once per commit interval.
     pub fn deletion_warning(&self) -> Option<String> {
         (!matches!(self.state, State::Kept | State::Dropping)).then(|| format!(
-"Iceberg table {} gets up to 15 seconds to commit the last records of {}, and `dohle explain` reports any that it lacks. The table is kept unless iceberg.delete.with.topic is true.", self.table, self.topic))
+"Iceberg table {} is kept unless iceberg.delete.with.topic is true. A table that is kept first gets the last records of {}.", self.table, self.topic))
     }
 
     fn age_ms(&self, at_ms: i64) -> i64 {

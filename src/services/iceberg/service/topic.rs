@@ -116,6 +116,7 @@ impl TopicTable {
                 .iceberg_catalog_max_metadata_bytes
                 .is_some(),
             max_compaction_lag_ms: Some(log.max_compaction_lag_ms).filter(|ms| *ms < i64::MAX),
+            allows_stale_rows: options.stale_rows_allowed,
             is_maintained: options.maintenance_enable,
             jobs_per_broker: threads,
         }

@@ -27,7 +27,8 @@ dohle_base::topic_options! {
         snapshot_retention_ms: i64 = "iceberg.snapshot.retention.ms" "86400000" AtLeast(-1), Ms, "How long the table keeps its earlier snapshots, unless a branch or a history.expire.* property of the table specifies otherwise. -1 means no time limit.";
         max_snapshots: i32 = "iceberg.max.snapshots" "100" AtLeast(1), None, "The number of snapshots above which the oldest ones expire early. If unset, the table property dohle.max-snapshots replaces the default. New tables get that property with the value 4000.";
         maintenance_enable: bool = "iceberg.maintenance.enable" "true" Any, None, "Whether dohle maintains the table's files and snapshots. Disable it if the catalog or another engine does so.";
-        retention_wait_ms: i64 = "iceberg.retention.wait.ms" "86400000" AtLeast(-1), Ms, "How long retention and compaction keep records that the table lacks, unless the table is catching up in that partition. They do not wait while the disk is low on space. -1 means no time limit.";
+        retention_wait_ms: i64 = "iceberg.retention.wait.ms" "86400000" AtLeast(-1), Ms, "How long retention, compaction, DeleteRecords and the deletion of the topic wait for records that the table lacks, unless the table is catching up in that partition. Only the deletion of the topic waits while the disk is low on space. -1 means no time limit.";
+        stale_rows_allowed: bool = "iceberg.stale.rows.allowed" "false" Any, None, "Whether an update that an upsert table cannot apply becomes a dead letter, which leaves the key's previous row in place. Otherwise, the table pauses that partition.";
         delete_with_topic: bool = "iceberg.delete.with.topic" "false" Any, None, "Whether deleting the topic also drops its table.";
     }
     with Handling {

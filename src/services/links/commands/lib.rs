@@ -459,6 +459,10 @@ fn promote(
     for group in &what.group {
         path += &format!("&group={}", percent::encode(group));
     }
+    if !what.cancel && !what.as_it_is {
+        // The node first reads the offsets of every group on the source cluster.
+        admin_http::allow_slow_responses();
+    }
     admin_http::changed(config, &path, user)?;
     if what.cancel {
         println_line(canceled(&before, what));

@@ -54,7 +54,7 @@ pub(super) fn is_mirror(node: &Node, topic: &str) -> bool {
     linked.is_some_and(|linked| linked.state != MirrorState::Own)
 }
 
-/// Adds a warning to each topic that is damaged, or has a replica that was not checked. A warning does not block a promotion.
+/// Adds a warning to each topic that is damaged, or has a replica that was not checked.
 pub(super) fn add_warnings(node: &Node, damage: &Damage, links: &mut [LinkStatus]) {
     let image = node.metadata();
     for topic in links.iter_mut().flat_map(|link| &mut link.topics) {
@@ -87,8 +87,12 @@ fn warning(replica: &DamagedReplica, is_mirror: bool) -> String {
         true => "Before the promotion, you can delete the mirror topic to copy it again",
         false => "Keep the source cluster until you have recovered them",
     };
+    format!("{WARNING}{}. {next}", describe(replica))
+}
+
+pub(super) fn describe(replica: &DamagedReplica) -> String {
     format!(
-        "{WARNING}{}-{}: records are damaged on broker {}, and {}. The source cluster may still have these records. {next}",
+        "{}-{}: records are damaged on broker {}, and {}. The source cluster may still have these records",
         replica.topic, replica.partition, replica.broker, replica.state
     )
 }

@@ -45,7 +45,7 @@ const MAX_NAMED_GROUPS: usize = 10;
 const OFFSET_BYTES: usize = 256;
 const COORDINATOR_FULL: &str = "cannot copy the offsets of some groups: the coordinator memory limit is reached. \
     Delete unused groups in the source cluster, or give the brokers more memory";
-const UNLISTED_GROUPS: &str = "groups may be missing: the source cluster lists only the groups that the link's user may describe. \
+pub(super) const UNLISTED_GROUPS: &str = "groups may be missing: the source cluster lists only the groups that the link's user may describe. \
     To see the others, grant that user Describe on the cluster";
 
 /// Offsets by group and partition.
@@ -91,18 +91,18 @@ fn commit_failure_note(group: &str, error: &ClientError) -> Option<Note> {
 }
 
 /// Reports the groups that the link's user may not describe.
-fn omitted_groups(names: &[String]) -> Option<Note> {
+pub(super) fn omitted_groups(names: &[String]) -> Option<String> {
     let named = names.get(..MAX_NAMED_GROUPS).unwrap_or(names);
     let more = match names.len() - named.len() {
         0 => String::new(),
         count => format!(" and {count} more"),
     };
     (!names.is_empty()).then(|| {
-        Note::Lacks(format!(
+        format!(
             "the offsets of these groups are not copied: {}{more}. If a group consumes a mirror topic, grant the link's user Describe \
              on that group in the source cluster",
             named.join(", ")
-        ))
+        )
     })
 }
 
@@ -244,7 +244,7 @@ impl Groups {
                     .await?,
             );
         }
-        notes.extend(omitted_groups(&omitted));
+        notes.extend(omitted_groups(&omitted).map(Note::Lacks));
         notes.extend(
             self.is_full
                 .then(|| Note::Fails(COORDINATOR_FULL.to_owned())),

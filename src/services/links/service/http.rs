@@ -158,10 +158,12 @@ async fn promote(
         }
     }
     let preconditions = async {
-        let checked =
-            tokio::time::timeout(RESPONSE_TIMEOUT, service.check_promotion(node, &promote)).await;
-        let silent = "the source cluster is not responding. If it is permanently unavailable, use --as-it-is";
-        let checked = checked.unwrap_or_else(|_| Err(silent.to_owned()));
+        let checked = tokio::time::timeout(
+            super::promotion::CHECK_TIMEOUT,
+            service.check_promotion(node, &promote),
+        )
+        .await;
+        let checked = checked.unwrap_or_else(|_| Err(super::promotion::SILENT_SOURCE.to_owned()));
         checked.map_err(|reason| (StatusCode::CONFLICT, format!("{reason}\n")))
     };
     let check_access = || authorize(&caller, &node.metadata(), &promote);

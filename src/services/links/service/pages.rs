@@ -337,7 +337,11 @@ async fn prepare_promotion(
         form.fields().require_typed_name()?;
     }
     let node = form.viewer().node()?;
-    let checked = tokio::time::timeout(SOURCE_TIMEOUT, links.check_promotion(node, &promote)).await;
+    let checked = tokio::time::timeout(
+        super::promotion::CHECK_TIMEOUT,
+        links.check_promotion(node, &promote),
+    )
+    .await;
     // Compare the version again, because the link may have created more mirror topics during the check.
     form.fields()
         .require_version(&authorized_version(form, &promote)?)?;

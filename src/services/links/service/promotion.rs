@@ -2,13 +2,20 @@
 //! promotion afterward.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use super::ClusterLinks;
 use super::source::Source;
-use dohle_client::ClientError;
+use super::{ClusterLinks, damage, groups, offset_lookup};
+use dohle_client::{Client, ClientError};
 use dohle_controller::links::{LinkedTopic, Promote};
 use dohle_links_logic::link_lifecycle::preconditions;
 use dohle_node::Node;
+
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The check reads the offsets of every group on the source cluster.
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
+pub(super) const SILENT_SOURCE: &str =
+    "the source cluster is not responding. If it is permanently unavailable, use --as-it-is";
 
 pub(super) async fn check(
     service: &ClusterLinks,
@@ -27,7 +34,8 @@ pub(super) async fn check(
         false => error.to_string(),
     };
     let client = service.source_client(&image, link)?;
-    let source = Source::fetch_all(&client).await.map_err(explain)?;
+    let source = tokio::time::timeout(SOURCE_TIMEOUT, Source::fetch_all(&client)).await;
+    let source = source.map_err(|_| SILENT_SOURCE)?.map_err(explain)?;
     let mut consumed = BTreeMap::new();
     for name in &promote.groups {
         let (group, _) = client.any_group(name).await.map_err(explain)?;
@@ -35,7 +43,47 @@ pub(super) async fn check(
         consumed.insert(name.clone(), topics.collect());
     }
     let image = node.metadata();
-    preconditions::check_promotion(&image, link, promote, &source.topics(), &consumed)
+    preconditions::check_promotion(&image, link, promote, &source.topics(), &consumed)?;
+    let is_requested = |name: &str| {
+        let is_named = promote.topics.iter().any(|topic| topic == name);
+        groups::is_mirrored_by(&image, &link.name, name)
+            && damage::is_mirror(node, name)
+            && (is_named || promote.is_of_everything())
+    };
+    let mut topics = image.links().topics_of(&link.name);
+    if !topics.any(|topic| is_requested(&topic.name)) {
+        return Ok(());
+    }
+    let (damage, hidden) = tokio::join!(damage::query(node), hidden_groups(&client));
+    let mut damaged = damage.unrepaired.iter();
+    if let Some(replica) = damaged.find(|replica| is_requested(&replica.topic)) {
+        return Err(format!(
+            "{}. Delete the mirror topic to copy it again, or use --as-it-is to promote it without them",
+            damage::describe(replica)
+        ));
+    }
+    match hidden.map_err(explain)? {
+        Some(reason) => Err(format!(
+            "{reason}. To promote without their offsets, wait until `dohle link status` shows no lag, and use --as-it-is"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Describes the groups whose offsets the link cannot copy, because its user may not describe them.
+async fn hidden_groups(client: &Client) -> Result<Option<String>, ClientError> {
+    if !offset_lookup::may_list_all_groups(client).await? {
+        return Ok(Some(groups::UNLISTED_GROUPS.to_owned()));
+    }
+    let (listed, mut omitted) = (offset_lookup::groups(client).await?, Vec::new());
+    for some in listed.chunks(offset_lookup::GROUPS_PER_STEP) {
+        for (group, found) in offset_lookup::all_positions(client, some.to_vec(), false).await {
+            if found.as_ref().is_err_and(offset_lookup::is_omitted) {
+                omitted.push(group.group);
+            }
+        }
+    }
+    Ok(groups::omitted_groups(&omitted))
 }
 
 /// Fails if the source has deleted or recreated the topic.

@@ -396,9 +396,19 @@ pub async fn deletion_note(client: &Client, topic: &str) -> Option<String> {
     };
     Some(match remaining {
         Some((ms, is_stale)) => {
-            let note = format!("for the next {}, `dohle topics restore {topic}` can restore it", span(ms.saturating_add(ms / 1000)));
-            if is_stale { format!("{note}; but {STALE_BACKUP}") } else { note }
+            let note = format!(
+                "for the next {}, `dohle topics restore {topic}` can restore it",
+                span(ms.saturating_add(ms / 1000))
+            );
+            if is_stale {
+                format!("{note}; but {STALE_BACKUP}")
+            } else {
+                note
+            }
         }
-        None => "it cannot be restored: that needs log.deletion.grace.ms, or remote.log.backup.grace.ms for a tiered or compacted topic".to_owned(),
+        None => {
+            "it cannot be restored, because it is an internal topic or log.deletion.grace.ms is 0"
+                .to_owned()
+        }
     })
 }

@@ -147,10 +147,11 @@ pub(crate) async fn maintain(
     let image = node.metadata();
     let kept: BTreeMap<_, _> = deleted_topics(node, &image).into_iter().collect();
     let ids: Vec<TopicId> = image.service_keys::<DeletedTopic>().collect();
+    let latest = node.partitions.deletion_clock().now().latest();
     for id in ids {
         let new = match kept.get(&id) {
-            Some(deleted) if deleted.time.is_none() => Some(DeletedTopic {
-                time: Some(node.now()),
+            Some(deleted) if deleted.time.is_none() && latest.is_some() => Some(DeletedTopic {
+                time: latest,
                 ..deleted.clone()
             }),
             None if !in_use.contains(&id) => None,

@@ -2,15 +2,20 @@
 
 pub(crate) mod periods;
 pub(crate) mod requests;
+pub(crate) mod retention;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use dohle_base::kept_log::KeptKind;
 use dohle_base::types::TopicId;
 use dohle_controller::MetadataImage;
-use dohle_controller::kept_topics::{KeptTopic, Trims};
+use dohle_controller::kept_topics::{KeptTopic, PurgedTopic, Trims};
 use dohle_node::Node;
 use dohle_tiered_logic::topic_restore::Restore;
+
+/// The records of routine trims take at most this share of a disk.
+const ROUTINE_SHARE: u64 = 10;
 
 /// The topics whose backups or files a restore still reads.
 pub(crate) fn in_use(image: &MetadataImage) -> BTreeSet<TopicId> {
@@ -30,16 +35,22 @@ pub(crate) fn in_use(image: &MetadataImage) -> BTreeSet<TopicId> {
 /// Blocks on the disk. `latest` returns the image that the partitions are applying, or a later one.
 pub(crate) fn review(node: &Node, latest: impl Fn() -> std::sync::Arc<MetadataImage>) {
     let partitions = &node.partitions;
-    for (topic, index) in latest().service_keys::<Trims>() {
-        if let Ok(partition) = partitions.by_id(topic, index) {
+    for ((topic, index), trims) in latest().service_records::<Trims>() {
+        // Keeping files delays the partition's producers. Retention does it in time, and far less often than an application trims.
+        if let Ok(partition) = partitions.by_id(topic, index)
+            && (!trims.is_routine() || partition.config().cleanup_policy.compact)
+        {
             partitions.keep_trimmed(&partition, node.now());
         }
     }
     // The image must not be older than the folders.
     let (folders, image) = (partitions.kept(None), latest());
-    let (in_use, mut topics) = (in_use(&image), BTreeMap::new());
+    let (in_use, mut topics, mut routine) = (in_use(&image), BTreeMap::new(), Vec::new());
+    let trims = BTreeMap::from_iter(image.service_records::<Trims>());
     for (store, folder) in folders {
         let (log, is_pinned) = (&folder.log, in_use.contains(&folder.log.topic_id));
+        let trims = trims.get(&log.key());
+        let trims = trims.filter(|_| log.kind == KeptKind::Trimmed);
         let is_needed = match log.kind {
             KeptKind::Deleted => {
                 let topic = topics
@@ -50,14 +61,36 @@ pub(crate) fn review(node: &Node, latest: impl Fn() -> std::sync::Arc<MetadataIm
                     .is_some_and(|topic| topic.needs_files(log.partition))
             }
             KeptKind::Trimmed => {
-                let kept = Trims::of(&image, log.key()).kept_offsets();
+                let kept = trims.map(Trims::kept_offsets).unwrap_or_default();
                 kept.start < log.offsets.end && log.offsets.start < kept.end
             }
             KeptKind::Snapshot => false,
         };
-        match is_pinned || is_needed {
-            true => folder.set_pinned(is_pinned),
-            false => store.discard_kept(&folder),
+        if !is_pinned && !is_needed {
+            store.discard_kept(&folder);
+            // This broker may have been down during the purge.
+            if PurgedTopic::erases(&image, log.topic_id) {
+                store.remove_earlier_journals();
+            }
+            continue;
+        }
+        folder.set_pinned(is_pinned);
+        let is_routine = |own: &Trims| own.is_routine() && !own.0.iter().any(|one| one.is_unsaved);
+        if !is_pinned && trims.is_some_and(is_routine) {
+            routine.push((store, folder));
+        }
+    }
+    routine.sort_by_key(|(_, folder)| Reverse((folder.log.time, folder.log.offsets.start)));
+    let mut room = BTreeMap::new();
+    for (store, folder) in routine {
+        let dir = store.dir().path();
+        let room = room.entry(dir).or_insert_with(|| {
+            let space = partitions.logs().space(dir);
+            space.map_or(u64::MAX, |space| space.total / ROUTINE_SHARE)
+        });
+        *room = room.saturating_sub(folder.log.bytes());
+        if *room == 0 {
+            store.discard_kept(&folder);
         }
     }
 }

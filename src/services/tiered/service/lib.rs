@@ -141,6 +141,9 @@ impl Service for TieredStorage {
     }
 
     fn before_metadata(&self, node: &Node, image: &Arc<MetadataImage>, delta: &MetadataDelta) {
+        if !is_import(&node.config()) {
+            node.partitions.watch_retention();
+        }
         self.restores.before_metadata(node, image, delta);
     }
 
@@ -163,6 +166,8 @@ impl Service for TieredStorage {
         let bucket = Bucket::open(&context.node.config()).map_err(io::Error::other)?;
         let mut supervisor = Supervisor::new(context, &self.wakeup, &self.statuses);
         let tasks = context.node.supervisor();
+        let retention = kept::retention::run(Arc::clone(&context.node));
+        tokio::spawn(tasks.until_shutdown("retention-changes", retention));
         let Some(bucket) = bucket else {
             tokio::spawn(tasks.until_shutdown("tiered-storage", supervisor.run()));
             ownership.start_without_tiers(context);

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -57,6 +57,8 @@ const MAX_CONCURRENT_PREVIEWS: usize = 2;
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 /// The interval of progress reports, of retries, and of looking for ended grace periods.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Without any work, the interval doubles up to this limit, so that an idle broker sleeps.
+const MAX_IDLE_INTERVAL: Duration = Duration::from_secs(600);
 /// The status of an ended restore remains for a day, unless there are more than `MAX_ENDED`.
 const STATUS_LIFETIME_MS: i64 = 24 * 3_600_000;
 /// An attempt that has run for this long has overcome the previous error.
@@ -78,6 +80,8 @@ pub(crate) struct Restores {
     changed: Notify,
     /// Signals a change of the options, or of a node's published options.
     options_changed: Notify,
+    /// Signals every commit to the tasks that have no work.
+    committed: watch::Sender<()>,
     /// The image that the partitions are applying. The node publishes it later.
     latest: Mutex<Option<Arc<MetadataImage>>>,
     pub(crate) unrecorded: Arc<Unrecorded>,
@@ -112,7 +116,7 @@ impl Drop for Running {
 type Tasks = BTreeMap<(TopicId, Task), Running>;
 
 impl Restores {
-    /// Without a store, the tasks begin only once the cluster has a grace period, so that they never wake an idle broker.
+    /// Without a store, the tasks begin only once the cluster has a grace period.
     pub(crate) fn start(
         self: &Arc<Self>,
         context: &Context,
@@ -191,6 +195,9 @@ impl Restores {
     pub(crate) fn on_metadata(&self, image: &MetadataImage, delta: &MetadataDelta) {
         let mut resources = delta.configs.iter();
         let has_options = resources.any(|resource| resource.kind == ConfigResourceType::Broker);
+        if !delta.is_empty() {
+            self.committed.send_replace(());
+        }
         if has_options {
             self.options_changed.notify_one();
         }
@@ -206,6 +213,30 @@ fn has_records(image: &MetadataImage) -> bool {
         || image.service_keys::<KeptTopic>().next().is_some()
         || image.service_keys::<Trims>().next().is_some()
         || image.service_keys::<Lineage>().next().is_some()
+}
+
+/// Lets a periodic task sleep while it has no work.
+struct IdleWait {
+    committed: watch::Receiver<()>,
+    limit: Duration,
+}
+
+impl IdleWait {
+    fn new(shared: &Restores) -> Self {
+        Self {
+            committed: shared.committed.subscribe(),
+            limit: INTERVAL,
+        }
+    }
+
+    /// Returns after a commit. The node may not have published its image yet, so the next few waits are short.
+    async fn wait(&mut self) {
+        match timeout(self.limit, self.committed.changed()).await.is_ok() {
+            true => self.limit = INTERVAL,
+            false => self.limit = (2 * self.limit).min(MAX_IDLE_INTERVAL),
+        }
+        sleep(MIN_PAUSE).await;
+    }
 }
 
 impl Restorer {
@@ -235,17 +266,11 @@ impl Restorer {
     }
 
     async fn run_reviews(self: Arc<Self>) {
+        let mut idle = IdleWait::new(&self.shared);
         loop {
             let (started, own) = (Instant::now(), Arc::clone(&self));
             let mut stores = self.node.partitions.logs().stores().iter();
-            if stores.any(|store| store.has_kept())
-                || self
-                    .node
-                    .metadata()
-                    .service_keys::<Trims>()
-                    .next()
-                    .is_some()
-            {
+            if stores.any(|store| store.has_kept()) || has_records(&self.node.metadata()) {
                 let review = move || {
                     let latest = || own.shared.latest.lock().clone();
                     kept::review(&own.node, || {
@@ -253,13 +278,16 @@ impl Restorer {
                     });
                 };
                 spawn_blocking(review).await.unwrap_or_default();
+                sleep((10 * started.elapsed()).clamp(INTERVAL, 10 * INTERVAL)).await;
+            } else {
+                idle.wait().await;
             }
-            sleep((10 * started.elapsed()).clamp(INTERVAL, 10 * INTERVAL)).await;
         }
     }
 
     async fn run_tasks(self: Arc<Self>) {
         let (mut tasks, mut reported) = (Tasks::new(), Instant::now());
+        let mut idle = IdleWait::new(&self.shared);
         loop {
             let (started, image) = (Instant::now(), self.node.metadata());
             self.start_due(&image, &mut tasks);
@@ -267,6 +295,12 @@ impl Restorer {
             if reported.elapsed() >= INTERVAL {
                 self.report(&image, &tasks).await;
                 reported = Instant::now();
+            }
+            if image.service_keys::<Restore>().next().is_none()
+                && !image.has_service_record::<Activity>(&self.node.id)
+            {
+                idle.wait().await;
+                continue;
             }
             sleep(pause).await;
             let _ = timeout(INTERVAL, self.shared.changed.notified()).await;
@@ -357,7 +391,7 @@ impl Restorer {
     async fn run_upkeep(self: Arc<Self>) {
         // The previous first broker may have missed a change of configs.
         let mut checked = TimestampMs(self.node.now().0 - UNCHECKED_MS);
-        let unrecorded = &self.shared.unrecorded;
+        let (unrecorded, mut idle) = (&self.shared.unrecorded, IdleWait::new(&self.shared));
         loop {
             let (started, now, image) = (Instant::now(), self.node.now(), self.node.metadata());
             let has_work = grace::period_ms(&self.node) > 0
@@ -381,6 +415,10 @@ impl Restorer {
                 checked = TimestampMs(now.0 - UNCHECKED_MS);
                 // A failure is retried, unless another broker has written the record.
                 let _ = unrecorded.record(&self.node, None).await;
+            }
+            if !has_work && self.store.is_none() {
+                idle.wait().await;
+                continue;
             }
             let pause = (10 * started.elapsed()).clamp(MIN_PAUSE, 10 * INTERVAL);
             sleep(pause).await;

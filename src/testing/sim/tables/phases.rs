@@ -62,6 +62,7 @@ impl World {
             max_metadata_bytes: None,
             is_max_metadata_bytes_set: false,
             max_compaction_lag_ms: seed.is_multiple_of(3).then_some(8000),
+            allows_stale_rows: true,
             is_maintained: true,
             jobs_per_broker: 2,
             ancestors: Vec::new(),

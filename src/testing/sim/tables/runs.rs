@@ -215,6 +215,24 @@ fn an_idle_committer_delivers_the_dead_letters_of_a_crashed_one() {
 }
 
 #[test]
+fn a_bad_update_pauses_only_its_partition_until_stale_rows_are_allowed() {
+    let result = run_scenario(1, Mutation::None, &|world| {
+        world.state().settings.allows_stale_rows = false;
+        world.state().append(0, Kind::Bad);
+        world.run_for(5000)?;
+        let before = world.state().tables[MAIN].metadata.current_snapshot_id;
+        world.state().append(1, Kind::Value(1));
+        world.run_for(60_000)?;
+        let mut state = world.state();
+        assert!(state.model.bad_records.is_empty());
+        assert_ne!(state.tables[MAIN].metadata.current_snapshot_id, before);
+        state.settings.allows_stale_rows = true;
+        Ok(())
+    });
+    assert_eq!(result, Ok(()));
+}
+
+#[test]
 fn another_engine_may_delete_orphans_during_a_long_outage() {
     let result = run_scenario(2, Mutation::None, &|world| {
         world.state().outage.rejects_commits = true;

@@ -82,7 +82,7 @@ enum Action {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Delete topics and all of their records
+    /// Delete topics and all of their records. By default, `dohle topics restore` can undo that for a day
     Delete {
         /// The topic names
         #[arg(required = true)]

@@ -348,7 +348,7 @@ fn confirm_trim(
         )
         .into()),
         Consent::Prompt => {
-            dohle_command::terminal::print_error(&format!("type yes to delete {records} permanently"));
+            dohle_command::terminal::print_error(&format!("type yes to delete {records}. `dohle topics restore` can undo that only within log.deletion.grace.ms, a day by default"));
             let mut line = String::new();
             match stdin().read_line(&mut line).is_ok() && line.trim() == "yes" {
                 true => Ok(true),

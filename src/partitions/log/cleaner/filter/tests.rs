@@ -156,13 +156,14 @@ fn a_batch_that_loses_everything_goes() {
 }
 
 #[test]
-fn records_without_a_key_go() {
+fn records_without_a_key_stay_and_are_no_tombstones() {
     let mut builder = builder(Compression::None);
     builder.append(TimestampMs(100), None, Some(b"v"), &[]);
+    builder.append(TimestampMs(100), None, None, &[]);
     builder.append(TimestampMs(100), Some(b""), Some(b"v"), &[]);
-    let (found, out) = setting(20, &[]).filter(&builder.build());
-    assert_eq!(offsets(&out), [11]);
-    assert_eq!(found.keyless, 1);
+    let (found, out) = setting(20, &[("", 15)]).filter(&builder.build());
+    assert_eq!(offsets(&out), [10, 11]);
+    assert_eq!(found.header.unwrap().delete_horizon(), None);
 }
 
 #[test]

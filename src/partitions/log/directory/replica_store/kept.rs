@@ -5,6 +5,7 @@
 //! | kind | steps | after a crash between them |
 //! | --- | --- | --- |
 //! | a deleted replica | flush; rename, with the topic id as the UUID; close; describe | the name marks it as kept, and startup describes it |
+//! | a deleted replica that never had a record | the same, but nothing is flushed | after a power failure, a restore may find it missing |
 //! | trimmed records, a snapshot | link the segments; flush them; describe | startup deletes it, and the log still has the segments |
 //!
 //! A restore *adopts* a deleted replica: it changes the topic id in its files, and renames the directory when the new partition is created.
@@ -26,18 +27,21 @@ use crate::directory::checkpoint::{
     PARTITION_METADATA, PartitionMetadata, SmallFile, parse_directory_name, read_intact_metadata,
     read_small_file,
 };
+use crate::directory::journal_volume;
 use crate::integrity::manifest_file::read_manifest;
 use crate::partition::log_config::LogConfig;
 use crate::partition::partition_log::PartitionLog;
 use crate::segment::log_segment::file_name;
 use crate::startup::recovery::{self, OpenLog};
-use dohle_base::disk::storage::{OpenMode, Storage, write_atomically};
+use dohle_base::disk::storage::{File, OpenMode, Storage, write_atomically};
 use dohle_base::kept_log::{KeptKind, KeptLog, KeptSegment};
 use dohle_base::types::{Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
 
 /// Earlier releases delete only directories whose files have names like these. An adopted log keeps the file, in case a crash undoes its rename.
 pub(crate) const DESCRIPTION: &str = "00000000000000000000.log.tmp";
 const NEXT_DESCRIPTION: &str = "00000000000000000001.log.tmp";
+/// A segment that is about to replace its earlier copy.
+const NEXT_SEGMENT: &str = "00000000000000000002.log.tmp";
 const MAGIC: &[u8] = b"DKL\x01";
 
 type Key = (TopicId, PartitionId);
@@ -47,7 +51,7 @@ pub struct KeptFolder {
     pub log: KeptLog,
     storage: Arc<dyn Storage>,
     path: PathBuf,
-    /// Disk pressure does not evict a pinned log. Every log is pinned until its first review.
+    /// Disk pressure does not evict a pinned log. Until its first review, a log is pinned unless it only adds trimmed records to unpinned logs.
     is_pinned: AtomicBool,
     cursor: Mutex<reader::Cursor>,
 }
@@ -55,6 +59,10 @@ pub struct KeptFolder {
 impl KeptFolder {
     pub fn set_pinned(&self, is_pinned: bool) {
         self.is_pinned.store(is_pinned, Relaxed);
+    }
+
+    pub fn is_pinned(&self) -> bool {
+        self.is_pinned.load(Relaxed)
     }
 }
 
@@ -83,14 +91,18 @@ fn decode(bytes: &[u8]) -> Option<KeptLog> {
         .then(|| minicbor::decode(body).ok())?
 }
 
-fn write_description(storage: &dyn Storage, dir: &Path, log: &KeptLog) -> io::Result<()> {
+fn write_unsynced(storage: &dyn Storage, path: &Path, log: &KeptLog) -> io::Result<Arc<dyn File>> {
     let mut bytes = MAGIC.to_vec();
     minicbor::encode(log, &mut bytes).map_err(io::Error::other)?;
     bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
-    let file = storage.open(&dir.join(NEXT_DESCRIPTION), OpenMode::Create)?;
+    let file = storage.open(path, OpenMode::Create)?;
     file.truncate(0)?;
     file.write_at(&mut [IoSlice::new(&bytes)], 0)?;
-    file.sync_data()?;
+    Ok(file)
+}
+
+fn write_description(storage: &dyn Storage, dir: &Path, log: &KeptLog) -> io::Result<()> {
+    write_unsynced(storage, &dir.join(NEXT_DESCRIPTION), log)?.sync_data()?;
     storage.rename(&dir.join(NEXT_DESCRIPTION), &dir.join(DESCRIPTION))?;
     storage.sync_dir(dir)
 }
@@ -104,11 +116,29 @@ fn sync_segments(storage: &dyn Storage, folder: &Path, kept: &KeptLog) -> io::Re
     Ok(())
 }
 
+/// Replaces a kept segment with the log's current file. The kept one may be a copy, which has not grown with the log.
+fn link_again(storage: &dyn Storage, log: &Path, folder: &Path, base: Offset) -> io::Result<()> {
+    let (name, next) = (file_name(base, ".log"), folder.join(NEXT_SEGMENT));
+    let remove_next = || match storage.remove_file(&next) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    };
+    remove_next()?;
+    storage.link_or_copy(&log.join(&name), &next)?;
+    storage.open(&next, OpenMode::Write)?.sync_data()?;
+    storage.rename(&next, &folder.join(&name))?;
+    // A rename has no effect if both names are links to one file.
+    remove_next()
+}
+
 impl PartitionLog {
     /// The slow part of `ReplicaStore::keep`.
     pub fn flush_for_keeping(&mut self) -> io::Result<()> {
         self.ensure_made()?;
-        self.flush_now()
+        match self.log_end == Offset::ZERO {
+            true => Ok(()),
+            false => self.flush_now(),
+        }
     }
 
     /// Describes the records from the log start offset on.
@@ -193,11 +223,21 @@ impl ReplicaStore {
     }
 
     fn register(&self, path: PathBuf, log: KeptLog) {
+        self.register_as(path, log, true);
+    }
+
+    /// The caller's review would come too late for the eviction of constantly trimmed records, which must precede that of other logs.
+    fn register_trimmed(&self, path: PathBuf, log: KeptLog) {
+        let is_pinned = self.kept(Some(log.key())).iter().any(|own| own.is_pinned());
+        self.register_as(path, log, is_pinned);
+    }
+
+    fn register_as(&self, path: PathBuf, log: KeptLog, is_pinned: bool) {
         let folder = KeptFolder {
             log,
             storage: Arc::clone(&self.storage),
             path: path.clone(),
-            is_pinned: AtomicBool::new(true),
+            is_pinned: AtomicBool::new(is_pinned),
             cursor: Mutex::default(),
         };
         let key = (folder.log.key(), path);
@@ -229,6 +269,10 @@ impl ReplicaStore {
             ..log.describe(KeptKind::Deleted, now)
         };
         let mut finish = || {
+            if kept.offsets.end == Offset::ZERO {
+                let path = log.directory().join(DESCRIPTION);
+                return write_unsynced(&*self.storage, &path, &kept).map(drop);
+            }
             // The checkpoints no longer have the log start offset.
             log.store_start_in_manifest()?;
             log.close_clean()?;
@@ -293,9 +337,12 @@ impl ReplicaStore {
         };
         kept.offsets.start = shared.log.offsets.start;
         kept.stable = kept.offsets.start;
-        sync_segments(&*self.storage, &shared.path, &kept)?;
+        for segment in kept.segments.iter().filter(|segment| segment.bytes > 0) {
+            let base = segment.offsets.start;
+            link_again(&*self.storage, log.directory(), &shared.path, base)?;
+        }
         write_description(&*self.storage, &shared.path, &kept)?;
-        self.register(shared.path.clone(), kept);
+        self.register_trimmed(shared.path.clone(), kept);
         Ok(())
     }
 
@@ -322,7 +369,10 @@ impl ReplicaStore {
             storage.sync_dir(self.path())
         };
         link().inspect_err(|_: &io::Error| drop(storage.remove_dir_all(&folder)))?;
-        self.register(folder, kept);
+        match kept.kind {
+            KeptKind::Trimmed => self.register_trimmed(folder, kept),
+            KeptKind::Deleted | KeptKind::Snapshot => self.register(folder, kept),
+        }
         Ok(())
     }
 
@@ -400,18 +450,21 @@ impl ReplicaStore {
         }
     }
 
-    /// Deletes the oldest log that is not pinned, without a delay. Returns its description.
-    pub fn evict_kept(&self) -> Option<KeptLog> {
-        let all = self.kept(None).into_iter();
-        let unpinned = all.filter(|folder| !folder.is_pinned.load(Relaxed));
-        let oldest = unpinned.min_by_key(|folder| folder.log.time)?;
+    /// Deletes a kept log without a delay, and counts that as an eviction.
+    pub fn evict_kept(&self, folder: &KeptFolder) {
         self.kept.lock().evictions += 1;
-        if let Some(path) = self.stop_keeping(&oldest)
+        if let Some(path) = self.stop_keeping(folder)
             && self.remove_log(&path).is_err()
         {
             self.doomed.lock().folders.push((path, TimestampMs(0)));
         }
-        Some(oldest.log.clone())
+    }
+
+    /// Deletes the journals that earlier runs have left on the journal's volume, because they may have purged records.
+    pub fn remove_earlier_journals(&self) {
+        if let Some(folder) = &*self.journal_folder.lock() {
+            journal_volume::remove_older(&*self.storage, &folder.path);
+        }
     }
 
     /// Durably gives a deleted replica's files the id of the topic that will adopt them. They stay readable under their previous id.
@@ -461,7 +514,8 @@ impl ReplicaStore {
             config: config.clone(),
             recovery_point: folder.log.offsets.end,
             log_start: folder.log.offsets.start,
-            clean: true,
+            // A log without records was not closed.
+            clean: folder.log.offsets.end > Offset::ZERO,
             has_journal: false,
             was_compacted: folder.log.cleaned.is_some(),
             cleaned_below: folder.log.cleaned.unwrap_or_default(),

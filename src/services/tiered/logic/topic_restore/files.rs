@@ -195,11 +195,20 @@ pub fn is_hopeless(
 }
 
 impl Choice<'_> {
+    /// The trimmed logs that may precede the chosen one. See `Origin::is_compacted`.
+    pub fn trimmed<'a>(&self, survey: &'a Survey) -> impl Iterator<Item = &'a KeptLog> + use<'a> {
+        let only = self.log.cleaned.map(|_| self.broker);
+        let all = logs(survey, KeptKind::Trimmed);
+        let usable = all.filter(move |(broker, _)| only.is_none_or(|only| only == *broker));
+        usable.map(|(_, log)| log)
+    }
+
     /// The first offset from which the kept logs have no gap.
     pub fn earliest(&self, survey: &Survey) -> Offset {
         let mut start = self.log.offsets.start;
-        while let Some((_, log)) = logs(survey, KeptKind::Trimmed)
-            .find(|(_, log)| log.offsets.start < start && start <= log.offsets.end)
+        while let Some(log) = self
+            .trimmed(survey)
+            .find(|log| log.offsets.start < start && start <= log.offsets.end)
         {
             start = log.offsets.start;
         }
@@ -213,8 +222,7 @@ impl Choice<'_> {
         let mut covered = segments
             .first()
             .map_or(self.log.offsets.start, |first| first.offsets.start);
-        let trimmed =
-            Vec::from_iter(logs(survey, KeptKind::Trimmed).flat_map(|(_, log)| &log.segments));
+        let trimmed = Vec::from_iter(self.trimmed(survey).flat_map(|log| &log.segments));
         while covered > start
             && let Some(segment) = trimmed
                 .iter()

@@ -44,12 +44,6 @@ fn batch_from(batch: &[u8], start: Offset) -> Result<Option<Vec<u8>>, BatchError
     Ok((!builder.is_empty()).then(|| builder.last_offset(header.last_offset()).build()))
 }
 
-fn has_record_without_key(batch: &[u8]) -> bool {
-    // The cleaner keeps a batch that it cannot open.
-    Records::new(batch, MAX_DECOMPRESSED_BYTES)
-        .is_ok_and(|records| records.iter().flatten().any(|record| record.key.is_none()))
-}
-
 /// Adds the batches of the existing partition to a staged log.
 #[derive(Debug)]
 pub struct Appending {
@@ -59,7 +53,6 @@ pub struct Appending {
     /// The next offset of the existing partition.
     next: Offset,
     buffer: Vec<u8>,
-    is_compacted: bool,
 }
 
 impl Appending {
@@ -76,15 +69,6 @@ impl Appending {
             log,
             next: start,
             buffer: Vec::new(),
-            is_compacted: false,
-        }
-    }
-
-    /// Compaction removes records without a key, so a topic that is compacted cannot take them.
-    pub fn with_compaction(self, is_compacted: bool) -> Self {
-        Self {
-            is_compacted,
-            ..self
         }
     }
 
@@ -97,10 +81,6 @@ impl Appending {
         for (header, batch) in Batches::new(data).map_while(Result::ok) {
             if header.next_offset() <= self.next {
                 continue;
-            }
-            if self.is_compacted && !header.is_control() && has_record_without_key(batch) {
-                let message = "the existing topic has records without a key, which compaction would remove; add --config cleanup.policy=delete";
-                return Err(TierError::new(ErrorKind::Damaged, message));
             }
             let rest = match header.base_offset < self.next {
                 true => batch_from(batch, self.next).map_err(|error| {
@@ -256,7 +236,6 @@ mod tests {
             let (log, _) = stager.finish((Offset(50), LeaderEpoch(0)), TimestampMs(1));
             Appending::new("d/".to_owned(), 2, log, Offset(2))
         };
-        assert!(start().with_compaction(true).add(&builder.build()).is_err());
         let mut appending = start();
         appending.add(&builder.build()).unwrap();
         let (_, data) = appending.finish().1.unwrap();

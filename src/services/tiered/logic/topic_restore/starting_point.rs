@@ -87,7 +87,10 @@ pub struct History {
 impl History {
     /// `stored` is the record of release 0.5.
     pub fn add_trims(&mut self, trims: &[Trim], stored: Option<LastTrim>) {
-        let both = LastTrim::of(trims).into_iter().chain(stored);
+        // A shortened retention may not have deleted anything yet.
+        let mut trims = trims.to_vec();
+        trims.retain(|trim| trim.offsets.start < self.current.start);
+        let both = LastTrim::of(&trims).into_iter().chain(stored);
         self.trim = both.max_by_key(|trim| trim.time);
         self.trim_ends = trims
             .iter()
@@ -277,6 +280,7 @@ mod tests {
             period_ms: 0,
             is_unsaved: false,
             delete_retention_ms: 0,
+            is_undated: false,
         });
         repeated.add_trims(&Vec::from_iter(trims), None);
         let mut noticed_late = repeated.clone();

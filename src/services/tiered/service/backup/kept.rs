@@ -180,7 +180,7 @@ impl Backup {
                 };
                 let led = Leadership {
                     reign: view.leader_epoch,
-                    trimmed: unsaved.trimmed(key, survey.values().flatten(), &view, Offset::ZERO),
+                    trimmed: unsaved.trimmed(key, choice.trimmed(survey), &view, Offset::ZERO),
                     view: Some(view),
                 };
                 round.led.insert(key, led);

@@ -16,16 +16,6 @@ use dohle_node::peer_requests::{PeerHandler, PeerRequest, PeerResponse};
 pub(crate) struct BackupRequest {
     /// Otherwise the response only shows that the broker can take part in a restore.
     pub(crate) runs_round: bool,
-    #[serde(default)]
-    pub(crate) pause: Option<Pause>,
-}
-
-/// Topics that are about to be deleted. Only release 0.5 pauses their producers, because it keeps no files.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Pause {
-    pub(crate) topic_ids: Vec<String>,
-    /// The pause ends by itself, because the deletion may fail.
-    pub(crate) ms: i64,
 }
 
 impl PeerRequest for BackupRequest {

@@ -1,6 +1,7 @@
 //! Grants and ends the periods in which replicas keep deleted files. `dohle_tiered_logic::periods` decides.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use crate::coverage::Unrecorded;
 use crate::grace;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{PartitionId, TopicId};
+use dohle_base::types::{Offset, PartitionId, TopicId};
 use dohle_controller::MetadataImage;
 use dohle_controller::command::ApiError;
 use dohle_controller::deleted_topics::{DeletedTopic, GRACE_OPTION, is_restorable};
@@ -19,13 +20,16 @@ use dohle_controller::records::ConfigResourceType;
 use dohle_controller::records::services::OpaqueRecord;
 use dohle_controller::topics::is_internal;
 use dohle_node::Node;
-use dohle_node::hooks::{DeletionHook, PlannedTrim};
+use dohle_node::hooks::{DeletionHook, PlannedTrim, RefusedDeletion};
 use dohle_service::records::replace;
-use dohle_tiered_logic::periods::PeriodRule;
+use dohle_tiered_logic::TierKey;
+use dohle_tiered_logic::periods::{PeriodRule, surplus};
 
 /// The least time that a deletion gets to record its topics' coverage.
 const RECORDING_TIME: Duration = Duration::from_millis(1500);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The metadata commands that one task has in flight.
+pub(super) const CONCURRENT_UPDATES: usize = 64;
 
 /// The cluster's `log.deletion.grace.ms`.
 pub(crate) fn period_ms(image: &MetadataImage) -> i64 {
@@ -39,10 +43,12 @@ fn rule(node: &Node, image: &MetadataImage, options: &[&str], current_ms: i64) -
         let is_off = *option == GRACE_OPTION && current_ms == 0 && node.config().is_set(option);
         cluster_wide.get(option).is_some() || is_off
     };
+    let time = node.partitions.deletion_clock().now();
     PeriodRule {
         current_ms,
         is_chosen: options.iter().any(is_chosen),
-        now: node.partitions.deletion_clock().now().deletion,
+        now: time.deletion,
+        latest: time.latest(),
     }
 }
 
@@ -91,23 +97,50 @@ pub(crate) async fn maintain(node: &Node, in_use: &BTreeSet<TopicId>) -> Result<
     let image = node.metadata();
     let (rule, since) = (of_files(node, &image), grace::kept_since(node));
     let is_in_backup = |id| image.has_service_record::<DeletedTopic>(&id);
-    let mut with_files = BTreeSet::new();
-    for (id, old) in Vec::from_iter(image.service_records::<KeptTopic>()) {
+    let topics = Vec::from_iter(image.service_records::<KeptTopic>());
+    let (surplus, mut with_files) = (surplus(&topics), BTreeSet::new());
+    let (mut changed, mut ended) = (Vec::new(), Vec::new());
+    for (id, old) in topics {
         with_files.extend((old.period_ms > 0).then_some(id));
-        let new = rule.next_topic(old.clone(), is_in_backup(id), node.now());
+        let new = rule.next_topic(old.clone(), is_in_backup(id), surplus.contains(&id));
         if !in_use.contains(&id) && new.as_ref() != Some(&old) {
-            replace(node, &image, &id, new.as_ref()).await?;
-            if old.period_ms > 0 && new.is_none_or(|new| new.period_ms == 0) {
-                dohle_base::info!(topic = old.definition.name, topic_id = %id, "the replicas' grace period of a deleted topic has ended");
+            if old.period_ms > 0 && new.as_ref().is_none_or(|new| new.period_ms == 0) {
+                ended.push((id, old.definition.name));
             }
+            changed.push((id, new));
         }
     }
-    for (key, old) in Vec::from_iter(image.service_records::<Trims>()) {
+    replace_all(node, &image, changed).await?;
+    for (id, topic) in ended {
+        let is_early = surplus.contains(&id);
+        dohle_base::info!(topic, topic_id = %id, is_early, "the replicas' grace period of a deleted topic has ended");
+    }
+    let mut changed = Vec::new();
+    for (key, old) in image.service_records::<Trims>() {
         let is_live = image.topic_by_id(key.0).is_some();
         let since = since.filter(|_| is_live || is_in_backup(key.0));
         let new = rule.next_trims(old.clone(), is_live || with_files.contains(&key.0), since);
         if !in_use.contains(&key.0) && new.as_ref() != Some(&old) {
-            replace(node, &image, &key, new.as_ref()).await?;
+            changed.push((key, new));
+        }
+    }
+    replace_all(node, &image, changed).await
+}
+
+/// Skips a record that has changed since `seen`, because a partition that is trimmed constantly must not delay the others.
+async fn replace_all<R: OpaqueRecord>(
+    node: &Node,
+    seen: &MetadataImage,
+    changes: Vec<(R::Key, Option<R>)>,
+) -> Result<(), ApiError> {
+    for some in changes.chunks(CONCURRENT_UPDATES) {
+        let mut sent = Vec::new();
+        for (key, new) in some {
+            sent.push(replace(node, seen, key, new.as_ref()));
+        }
+        let mut errors = join_all(sent).await.into_iter().filter_map(Result::err);
+        if let Some(error) = errors.find(|own| own.error != ErrorCode::InvalidUpdateVersion) {
+            return Err(error);
         }
     }
     Ok(())
@@ -140,16 +173,45 @@ fn is_in_backup(node: &Node, image: &MetadataImage, id: TopicId) -> bool {
     topic.is_some_and(|topic| is_restorable(image, &node.config(), topic))
 }
 
+pub(super) fn new_trim(
+    node: &Node,
+    image: &MetadataImage,
+    key: TierKey,
+    offsets: Range<Offset>,
+) -> Trim {
+    let time = node.partitions.deletion_clock().now();
+    let now = time.latest().unwrap_or(time.wall);
+    let partition = node.partitions.by_id(key.0, key.1);
+    Trim {
+        times: (now, now),
+        offsets,
+        period_ms: period_ms(image),
+        is_unsaved: is_in_backup(node, image, key.0),
+        delete_retention_ms: partition.map_or(0, |own| own.config().delete_retention_ms),
+        is_undated: time.latest().is_none(),
+    }
+}
+
+pub(super) async fn add_trim(node: &Node, key: TierKey, trim: Trim) -> Result<(), ApiError> {
+    let add = move |old: Option<Trims>| {
+        let mut trims = old.unwrap_or_default();
+        trims.add(trim.clone());
+        Some(trims)
+    };
+    update(node, &key, add).await
+}
+
 impl DeletionHook for BeforeDeletion {
     fn before_deletion<'a>(
         &'a self,
         node: &'a Node,
         _: &'a [TopicId],
         limit: Duration,
-    ) -> BoxFuture<'a, ()> {
+    ) -> BoxFuture<'a, Vec<RefusedDeletion>> {
         Box::pin(async move {
             // The topic's configs may have changed a moment ago. A request with a timeout of 0 needs them too.
             let _ = timeout(limit.max(RECORDING_TIME), self.0.record(node, None)).await;
+            Vec::new()
         })
     }
 
@@ -160,18 +222,9 @@ impl DeletionHook for BeforeDeletion {
         limit: Duration,
     ) -> BoxFuture<'a, Vec<(TopicId, PartitionId)>> {
         Box::pin(async move {
-            let (image, now, mut notes) = (node.metadata(), node.now(), Vec::new());
-            let period_ms = period_ms(&image);
+            let (image, mut notes) = (node.metadata(), Vec::new());
             for (key, offsets) in trims {
-                let partition = node.partitions.by_id(key.0, key.1);
-                let trim = Trim {
-                    times: (now, now),
-                    offsets: offsets.clone(),
-                    period_ms,
-                    is_unsaved: is_in_backup(node, &image, key.0),
-                    delete_retention_ms: partition
-                        .map_or(0, |own| own.config().delete_retention_ms),
-                };
+                let trim = new_trim(node, &image, *key, offsets.clone());
                 if !trim.needs_files()
                     || image
                         .topic_by_id(key.0)
@@ -179,13 +232,8 @@ impl DeletionHook for BeforeDeletion {
                 {
                     continue;
                 }
-                let add = move |old: Option<Trims>| {
-                    let mut trims = old.unwrap_or_default();
-                    trims.add(trim.clone());
-                    Some(trims)
-                };
                 notes.push(async move {
-                    let noted = timeout(limit, update(node, key, add)).await;
+                    let noted = timeout(limit, add_trim(node, *key, trim)).await;
                     (!matches!(noted, Ok(Ok(())))).then_some(*key)
                 });
             }

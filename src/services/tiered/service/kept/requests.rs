@@ -49,6 +49,8 @@ enum Operation {
         position: (i32, i64),
     },
     Offsets,
+    /// Follows a purge. Release 0.6 rejects this operation.
+    Erase,
 }
 
 impl PeerRequest for KeptRequest {
@@ -125,6 +127,11 @@ async fn serve(node: Arc<Node>, request: KeptRequest) -> io::Result<(Offset, Byt
             return spawn_blocking(read).await.map_err(io::Error::other)?;
         }
         Operation::Offsets => sealed::seal(&local_offsets(&node, key.0).await),
+        Operation::Erase => {
+            // The response does not wait, because large files take long to delete.
+            drop(spawn_blocking(move || node.partitions.erase_deleted(key.0)));
+            Bytes::new()
+        }
     };
     Ok((Offset::ZERO, payload))
 }
@@ -268,6 +275,12 @@ async fn ask_all(
     responses.collect()
 }
 
+/// Makes the running brokers delete the copies of purged records that are no kept logs. `live` is the existing topic of the purged name.
+pub(crate) async fn erase(node: &Node, live: Option<TopicId>) {
+    let key = (live.unwrap_or(TopicId::ZERO), PartitionId(0));
+    ask_all(node, key, Operation::Erase).await;
+}
+
 /// Surveys `count` partitions from `key` on. With `restore`, the leaders of a live topic keep snapshots for it.
 pub(crate) async fn survey(
     node: &Node,
@@ -328,9 +341,7 @@ pub(crate) async fn read(
     offset: Offset,
 ) -> Result<(Offset, Bytes), String> {
     let mut brokers = active_brokers(node);
-    brokers.retain(|broker| {
-        *broker != origin.broker && !(origin.is_compacted && offset >= origin.start)
-    });
+    brokers.retain(|broker| *broker != origin.broker && !origin.is_compacted);
     brokers.insert(0, origin.broker);
     let (position, mut errors) = ((origin.position.0.0, origin.position.1.0), Vec::new());
     if brokers.len() > 1 && !node.metadata().is_active(origin.broker) {

@@ -272,7 +272,7 @@ impl Staging<'_> {
         );
         let mut sink = Existing {
             staging: self,
-            appending: appending.with_compaction(self.config.cleanup_policy.compact),
+            appending,
             too_old: 0,
         };
         let tiered = existing

@@ -83,8 +83,12 @@ impl Found {
                         .map(NodeId::to_string),
                 );
                 match absent.is_empty() {
-                    true => "no in-sync replica has kept its files, because of a full or lost disk or an earlier release".to_owned(),
-                    false => format!("the in-sync replicas that may have its files are not running; start broker {}", listed(&absent)),
+                    true => "no in-sync replica has kept its files, because of a full or lost disk"
+                        .to_owned(),
+                    false => format!(
+                        "the in-sync replicas that may have its files are not running; start broker {}",
+                        listed(&absent)
+                    ),
                 }
             }
         };
@@ -496,18 +500,12 @@ impl Restorer {
             Origin::of(choice.broker, choice.log),
             self.config_of(restore),
         );
-        // This finds damage, and the records without a key that compaction would remove.
+        // This finds damage.
         let mut next = origin.start;
         while next < origin.position.1 {
-            next = self
-                .read_shifted(
-                    (&origin, index),
-                    &part.log,
-                    (next, 0),
-                    config.cleanup_policy.compact,
-                )
-                .await?
-                .0;
+            (next, _) = self
+                .read_shifted((&origin, index), &part.log, (next, 0))
+                .await?;
         }
         let existing = choice.part(&Survey::new(), origin.start, &config, self.node.now());
         part.expiring_bytes += existing.expiring_bytes;
@@ -521,7 +519,6 @@ impl Restorer {
         (origin, index): (&Origin, PartitionId),
         log: &StagedLog,
         (offset, shift): (Offset, i64),
-        needs_keys: bool,
     ) -> Result<(Offset, Bytes), TierError> {
         let (end, batches) = requests::read(&self.node, origin, index, offset)
             .await
@@ -533,8 +530,7 @@ impl Restorer {
             end: offset.plus(shift),
             ..log.clone()
         };
-        let mut appending =
-            Appending::new(String::new(), 0, log, offset).with_compaction(needs_keys);
+        let mut appending = Appending::new(String::new(), 0, log, offset);
         let first = appending.add(batches_before(&batches, origin.position.1))?;
         let next = if batches.is_empty() {
             end
@@ -602,7 +598,7 @@ impl Restorer {
             while next < origin.position.1 {
                 let batches;
                 (next, batches) = self
-                    .read_shifted((origin, index), log, (next, appended.shift), false)
+                    .read_shifted((origin, index), log, (next, appended.shift))
                     .await?;
                 loader.append_paced(batches).await?;
             }

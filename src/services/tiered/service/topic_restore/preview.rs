@@ -274,10 +274,7 @@ impl Restorer {
         let brokers: Vec<NodeId> = active.map(|broker| broker.id).collect();
         let mut is_current = true;
         for runs_round in [false].into_iter().chain(runs_round.then_some(true)) {
-            let request = BackupRequest {
-                runs_round,
-                pause: None,
-            };
+            let request = BackupRequest { runs_round };
             let mut sent = Vec::new();
             for broker in &brokers {
                 sent.push(timeout(

@@ -155,10 +155,7 @@ impl Restorer {
                 .plan_files(key, restore, previous.log.records_end)
                 .await;
         }
-        let request = BackupRequest {
-            runs_round: true,
-            pause: None,
-        };
+        let request = BackupRequest { runs_round: true };
         let mut is_saved = false;
         for _ in 0..MAX_ROUNDS {
             let round = timeout(

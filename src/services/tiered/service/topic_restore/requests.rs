@@ -375,7 +375,7 @@ impl Restorer {
             .topic_id(name)
             .is_some_and(|id| trimmed_topics(&image).contains(&id));
         if ids.is_empty() && live.is_none() && !is_trimmed {
-            return Err(format!("the backup keeps no deleted records of topic {name}. After an earlier purge, they leave the bucket within two backup intervals").into());
+            return Err(format!("the cluster keeps no deleted records of topic {name}. After an earlier purge, they leave a bucket within two backup intervals").into());
         }
         let count = ids.len();
         sender.record_change(
@@ -387,6 +387,7 @@ impl Restorer {
             let purged = periods::purge(node, id).await;
             purged.map_err(|error| format!("{error}; retry"))?;
         }
+        crate::kept::requests::erase(node, image.topic_id(name)).await;
         if let Some(topic) = live {
             let leaders = topic
                 .partitions()

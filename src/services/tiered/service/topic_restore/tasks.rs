@@ -270,6 +270,7 @@ impl Restorer {
             .replaces
             .filter(|old| self.node.metadata().topic_by_id(*old).is_some())
         {
+            // A refusal does not apply, because a table continues with the restored topic.
             self.node
                 .hooks
                 .prepare_deletion(&self.node, &[old], DELETION_WAIT)

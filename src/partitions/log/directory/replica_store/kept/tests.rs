@@ -116,7 +116,7 @@ fn trimmed_records_outlast_their_segments_and_are_linked_once() {
 }
 
 #[test]
-fn damage_is_an_error_and_only_unpinned_logs_are_evicted() {
+fn damage_is_an_error_and_an_evicted_log_is_deleted_at_once() {
     let (storage, logs, mut log) = filled();
     let store = &logs.stores()[0];
     store.keep(&mut log).unwrap();
@@ -136,9 +136,8 @@ fn damage_is_an_error_and_only_unpinned_logs_are_evicted() {
             .to_string()
             .contains("damaged at offset 10")
     );
-    assert!(store.evict_kept().is_none());
-    folder.set_pinned(false);
-    assert!(store.evict_kept().is_some());
+    assert!(folder.is_pinned());
+    store.evict_kept(folder);
     assert!(!storage.exists(&folder.path) && store.kept_totals() == (0, 1));
 }
 
@@ -158,4 +157,40 @@ fn keeping_a_live_logs_files_leaves_its_flush_to_the_flusher() {
     let mut folders = store.kept(None).into_iter();
     let snapshot = folders.find(|own| own.log.kind == KeptKind::Snapshot);
     assert_eq!(offsets(&snapshot.unwrap()), Vec::from_iter(3..31));
+}
+
+/// `MemStorage` copies a file instead of linking it.
+#[test]
+fn a_later_trim_extends_a_kept_segment_that_is_a_copy() {
+    let (_storage, logs, mut log) = filled();
+    let store = &logs.stores()[0];
+    for end in [31, 32] {
+        append(&mut log, &batch(end - 1, 1, 50));
+        log.on_high_watermark_updated(Offset(end));
+        log.delete_records_before(Offset(end)).unwrap();
+        let trimmed = Offset(20)..Offset(end);
+        store.keep_trimmed(&mut log, trimmed, NOW).unwrap();
+    }
+    let folders = store.kept(None);
+    assert_eq!(folders.len(), 1);
+    assert_eq!(offsets(&folders[0]), Vec::from_iter(20..32));
+}
+
+#[test]
+fn a_log_without_records_is_kept_and_adopted_after_a_restart() {
+    let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+    let (logs, _) = start(&storage);
+    let store = &logs.stores()[0];
+    let mut log = store.make(&name(), OLD, config()).unwrap();
+    store.keep(&mut log).unwrap();
+    store.finish_keeping(&mut log, false, NOW).unwrap();
+    drop((log, logs));
+    let (logs, _) = start(&storage);
+    let store = &logs.stores()[0];
+    store.prepare_adoption(&store.kept(None)[0], NEW).unwrap();
+    let adopted = store.adopt(KEY, (&name(), NEW), &config()).unwrap();
+    let mut log = adopted.unwrap().log;
+    append(&mut log, &batch(0, 1, 50));
+    flush(&mut log);
+    assert_eq!(all_batches(&mut log, 0).len(), 1);
 }
