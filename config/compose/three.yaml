@@ -8,8 +8,6 @@ x-options: &options
   KAFKA_ENSEMBLE_VOTERS: 1@kafka-1:9192,2@kafka-2:9192,3@kafka-3:9192
   # Peer connections need no authentication here: only the services in this file are on this network.
   KAFKA_ENSEMBLE_PLAINTEXT: "true"
-  KAFKA_DEFAULT_REPLICATION_FACTOR: 3
-  KAFKA_MIN_INSYNC_REPLICAS: 2
 services:
   kafka-1:
     image: dohle
