@@ -117,7 +117,7 @@ pub(crate) struct Chunks {
 
 /// Creates the directory that `remote.log.cache.dir` names, and checks that it is writable.
 pub(crate) fn prepare_directory(directory: &str) -> io::Result<()> {
-    let created = dohle_base::disk::private::create_data_dir_all(directory)
+    let created = dohle_base::disk::private::create_data_dir_all(directory.as_ref())
         .and_then(|()| tempfile::tempfile_in(directory));
     created.map(drop).map_err(|error| {
         io::Error::new(

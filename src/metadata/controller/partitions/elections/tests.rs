@@ -257,7 +257,7 @@ fn a_partition_waits_for_the_volume_of_its_last_complete_replica() {
         let case = format!("{replicas:?} {emptied:?} {is_durable}");
         let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
         partition_of(&mut image, replicas, isr, isr[0]);
-        let durable = Record::topic_config("t", "durable.acks", &is_durable.to_string());
+        let durable = Record::topic_config("t", "durable.acks", is_durable.to_string());
         commit(&mut image, &[durable]);
         for (new, id) in (5000..).zip(*emptied) {
             restarted(&mut image, *id, volume(new));

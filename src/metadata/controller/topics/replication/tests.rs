@@ -49,7 +49,7 @@ fn settle(image: &mut MetadataImage) {
             );
             let mut change = PartitionChangeRecord::new(topic.id, index);
             change.isr = Some(state.replicas.clone());
-            change.adding_replicas = Some(Default::default());
+            change.adding_replicas = Some([].into());
             Record::PartitionChange(change)
         });
         let done = Vec::from_iter(done);

@@ -208,9 +208,10 @@ fn a_wrong_secret_is_rejected_on_both_sides() {
     let (accepting, answer) = Acceptor::new(&opening, &two);
     let proof = answer[answer.len() - PROOF_LEN..].try_into().unwrap();
     for proof in [proof, [0; PROOF_LEN]] {
-        let verdict = Verdict::Free;
-        let frame = Proven { proof, verdict }.frame(LinkId(1));
+        let frame = [&[PROOF][..], &proof, &1_u64.to_be_bytes()].concat();
         let accepting = Acceptor {
+            own: None,
+            awaits_tls: false,
             secret: accepting.secret.clone(),
             transcript: accepting.transcript.clone(),
             refusal: None,

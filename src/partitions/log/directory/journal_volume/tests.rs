@@ -279,19 +279,19 @@ fn a_single_node_does_not_bootstrap_beside_a_used_journal_volume() {
 #[test]
 fn a_power_failure_never_leaves_the_volume_with_a_later_run_number() {
     let files = CrashStorage::default();
-    let start = |disk: CrashStorage| {
-        let storage = Arc::new(LinkingStorage(Arc::new(disk)));
+    let start = |disk: Arc<dyn Storage>| {
+        let storage = Arc::new(LinkingStorage(disk));
         start_node(storage, Path::new("/d"), Path::new("/j"))
     };
-    let running = Running::new(start(files.clone()));
+    let running = Running::new(start(Arc::new(files.clone())));
     let first = files.steps();
     running.journal.on_bypassed();
     drop(running);
-    start(files.clone()).unwrap();
+    start(Arc::new(files.clone())).unwrap();
     for steps in first..=files.steps() {
         let seeded = (0..8).map(|seed| CrashOutcome::Seed(seed * 7919));
         for survives in seeded.chain([CrashOutcome::Nothing, CrashOutcome::Everything]) {
-            let started = start(files.after_crash(steps, survives));
+            let started = start(Arc::new(files.after_crash(steps, survives)));
             assert_eq!(outcome(&started), Ok(2), "{steps}");
         }
     }
