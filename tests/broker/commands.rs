@@ -301,13 +301,14 @@ fn a_password_change_applies_to_every_mechanism_of_the_user() {
 #[test]
 fn a_new_cluster_rejects_a_short_secret() {
     let user = User::new();
-    let alone = "ensemble.secret=short\nensemble.voters=\nlog.dirs=new\nlisteners=PLAINTEXT://127.0.0.1:0\n";
+    let common = "ensemble.secret=short\nlog.dirs=new\nlisteners=PLAINTEXT://127.0.0.1:0\n";
     let [own, other] = [(); 2].map(|()| dohle_testkit::ports::free_port().unwrap());
-    let voter = format!("{alone}ensemble.voters=1@127.0.0.1:{own},2@127.0.0.1:{other}");
+    let alone = format!("{common}ensemble.voters=1@127.0.0.1:{own}");
+    let voter = format!("{alone},2@127.0.0.1:{other}");
     for (options, line) in [
-        (alone, "check n.properties"),
-        (alone, "n.properties"),
-        (voter.as_str(), "n.properties"),
+        (&alone, "check n.properties"),
+        (&alone, "n.properties"),
+        (&voter, "n.properties"),
     ] {
         fs::write(user.home.path().join("n.properties"), options).unwrap();
         let output = user.run(line, b"");

@@ -363,8 +363,8 @@ async fn keys_are_checked_in_a_sparse_topic_and_in_a_copy() {
         ),
         (
             "POST /topics/t/messages",
-            r#"{"key":"k","value":null}"#,
-            "warning",
+            r#"{"key":"k","value":null,"partition":16}"#,
+            "",
         ),
         (
             "POST /topics/small/messages",
@@ -379,6 +379,10 @@ async fn keys_are_checked_in_a_sparse_topic_and_in_a_copy() {
     ] {
         expect(&broker, line, body, (200, expected)).await;
     }
+    let live = r#"{"key":"j","value":"v","partition":16}"#;
+    expect(&broker, "POST /topics/t/messages", live, (200, "")).await;
+    let (tombstone, refusal) = (r#"{"key":"j","value":null}"#, (409, "murmur2"));
+    expect(&broker, "POST /topics/t/messages", tombstone, refusal).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -395,7 +399,7 @@ async fn the_forms_reject_the_mistakes_that_the_commands_reject() {
     expect(&broker, json, in_seconds, (409, "in seconds")).await;
     expect(&broker, json, r#"{"value":"v"}"#, (200, r#""offset":0"#)).await;
     for (retention, expected) in [("30", "needs a unit"), ("0", "all 1 records")] {
-        tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+        tokio::time::sleep(Duration::from_millis(2)).await;
         let line = format!("{options}&option.retention.ms={retention}");
         expect(&broker, &line, "", (200, expected)).await;
     }

@@ -215,6 +215,6 @@ async fn without_a_list_of_subjects_only_the_subject_of_the_topic_counts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_an_authorizer_every_schema_is_decoded() {
-    let broker = start(&start_minimal_registry(), &[]).await;
+    let broker = start(&start_minimal_registry(), &["authorizer.class.name="]).await;
     assert_eq!(shown_fields(&broker, MESSAGES, &bob()).await, (true, true));
 }

@@ -124,8 +124,9 @@ fn a_members_options_without_voters_bootstrap_no_cluster() {
     let mut broker = BrokerProcess::spawn(options);
     await_log(&broker, "dohle: ensemble.voters: is not set");
     assert!(!broker.dir.path().join("data").exists());
-    restart(&mut broker, &format!("{options} ensemble.voters="));
-    restart(&mut broker, options);
+    let own = crate::process::free_address();
+    restart(&mut broker, &format!("{options} ensemble.voters=1@{own}"));
+    restart(&mut broker, &format!("{options} ensemble.listener={own}"));
 }
 
 #[test]

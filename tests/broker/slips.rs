@@ -171,7 +171,7 @@ fn a_single_node_keeps_its_retention_until_its_options_name_another() {
 
     broker.restart(common);
     await_output(&broker, "explain", "log.retention.ms is -1 for the cluster");
-    broker.run("configs describe broker/1", "unlimited");
+    broker.run("configs describe broker/1 --all", "unlimited");
 
     broker.restart(&format!("{common} log.retention.ms=1ms"));
     await_output(&broker, "topics describe orders --json", r#""start":1"#);
@@ -303,7 +303,7 @@ fn a_node_starts_without_the_dynamic_configs_that_lock_clients_out() {
 
     broker.restart("dynamic.listener.configs.enable=false");
     broker.wait_for("/health/ready", " 200 ");
-    broker.run("configs describe broker/1", "unlimited");
+    broker.run("configs describe broker/1 --all", "unlimited");
     broker.run("configs reset broker/1 listeners", "");
     broker.restart("node.id=1");
     broker.wait_for("/health/ready", " 200 ");

@@ -22,9 +22,9 @@ const REPLICA_COUNTS: [&str; 3] = [
 pub enum NewNodeError {
     #[error(
         "ensemble.voters: is not set, but the options describe a member of a cluster ({0}), and this node would create a cluster of its own. \
-         Set ensemble.voters=ID@HOST:PORT,… (KAFKA_ENSEMBLE_VOTERS) to the same list on every node. For a single node, set ensemble.voters to an empty value"
+         Set ensemble.voters=ID@HOST:PORT,… (KAFKA_ENSEMBLE_VOTERS) to the same list on every node. For a single node, list only that node, as in ensemble.voters={1}@localhost:9192"
     )]
-    MissingVoters(String),
+    MissingVoters(String, i32),
     #[error(
         "log.dirs: is not set, and the working directory is not that of {}, so this would create a new node in {}. Set log.dirs, or run the \
          command in the directory that has the node's data", .file.display(), .dir.display()
@@ -57,7 +57,7 @@ pub fn check_directory(config: &BrokerConfig, file: &Path) -> Result<(), NewNode
 /// Fails if a member of a cluster would bootstrap alone.
 pub fn check_voters(config: &BrokerConfig) -> Result<(), NewNodeError> {
     match sign_of_cluster(config) {
-        Some(sign) if !has_cluster(config) => Err(NewNodeError::MissingVoters(sign)),
+        Some(sign) if !has_cluster(config) => Err(NewNodeError::MissingVoters(sign, config.node_id)),
         _ => Ok(()),
     }
 }
@@ -129,7 +129,7 @@ mod tests {
             ("default.replication.factor=3", "", false),
             ("node.id=2", "min.insync.replicas=2", true),
             ("ensemble.secret=s", "", true),
-            ("ensemble.secret=s", "ensemble.voters=", false),
+            ("ensemble.secret=s", "ensemble.voters=", true),
             ("ensemble.secret=s", "ensemble.voters=1@localhost:1", false),
             ("ensemble.secret=s", "ensemble.bootstrap.servers=a:1", false),
             ("ensemble.listener=localhost:1", "", true),

@@ -107,7 +107,7 @@ fn an_unknown_broker_option_is_rejected_unless_it_is_stored_and_reset() {
             "mean log.retention.ms?",
         ),
         ("reset broker retention.ms", "mean log.retention.ms?"),
-        ("set broker num.io.threads=8", "no effect"),
+        ("set broker num.network.threads=8", "no effect"),
     ] {
         let error = user.error(&format!("configs {line}"), b"");
         assert!(error.contains(expected), "{line}: {error}");

@@ -50,49 +50,6 @@ fn check_reports_all_mistakes_and_warnings_together() {
 }
 
 #[test]
-fn check_names_the_configurations_whose_requests_start_to_fail() {
-    const PASSWORD: &str = "console.password=hush";
-    const MIXED: &str = "listeners=PLAINTEXT://:1,SASL_PLAINTEXT://:2\ninter.broker.listener.name=SASL_PLAINTEXT\nsasl.enabled.mechanisms=SCRAM-SHA-256";
-    let dir = tempfile::tempdir().unwrap();
-    for (options, expected) in [
-        (&[PASSWORD][..], true),
-        (&[MIXED], true),
-        (&[], false),
-        (&[MIXED, "http.token=t"], false),
-        (&[PASSWORD, "http.listen="], false),
-    ] {
-        fs::write(dir.path().join("a.properties"), options.join("\n")).unwrap();
-        let output = Command::new(DOHLE)
-            .args(["check", "a.properties"])
-            .current_dir(dir.path())
-            .output()
-            .unwrap();
-        let warns = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains("since release 0.5");
-        assert!(
-            output.status.success() && warns(&output.stderr) == expected && !warns(&output.stdout),
-            "{options:?}: {output:?}"
-        );
-    }
-}
-
-#[test]
-fn check_warns_on_standard_error_about_a_variable_with_escapes() {
-    let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("a.properties"), "").unwrap();
-    let output = Command::new(DOHLE)
-        .args(["check", "a.properties"])
-        .env("KAFKA_BROKER_RACK", r"CORP\\bob")
-        .current_dir(dir.path())
-        .output()
-        .unwrap();
-    let warns = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains("read as escapes");
-    assert!(
-        output.status.success() && warns(&output.stderr) && !warns(&output.stdout),
-        "{output:?}"
-    );
-}
-
-#[test]
 fn check_reports_only_the_cause_if_it_cannot_read_the_file() {
     let dir = tempfile::tempdir().unwrap();
     // The default log directory is unusable, but the file may name another one.

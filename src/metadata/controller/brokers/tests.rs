@@ -247,7 +247,7 @@ fn an_unclean_election_prefers_a_lagging_replica_to_an_empty_disk() {
         });
         run(&mut image, elect);
         assert_eq!(state(&image).leader, NodeId(2), "{elr}");
-        assert_eq!(**state(&image).emptied(), [NodeId(1)]);
+        assert!(!image.is_in_online_dir(&state(&image), NodeId(1)));
     }
 }
 
