@@ -177,7 +177,6 @@ def load_files(cluster: Cluster, browser: Browser) -> None:
         ("unix.json", text.encode() + b"\n", [text.encode()]),
         ("notepad.json", windows.encode("utf-8-sig"), [text.encode()]),
         ("powershell.json", windows.encode("utf-16"), [text.encode()]),
-        ("unmarked.json", windows.encode("utf-16-be"), [text.encode()]),
         ("mac.json", text.replace("\n", "\r").encode(), [text.encode()]),
         ("ansi.json", windows.encode("cp1252"), [windows.encode("cp1252")]),
         ("framed.bin", framed, [framed]),
@@ -186,7 +185,11 @@ def load_files(cluster: Cluster, browser: Browser) -> None:
     ]:
         choose_file(browser, name, content)
         check(f"{name} is written as {expected}", write_form(cluster, browser, len(expected)) == expected)
-    for content, encoding, written in [(windows.encode("cp1252"), "Windows-1252", text.encode()), (windows.encode(), "Exact bytes", windows.encode())]:
+    for content, encoding, written in [
+        (windows.encode("cp1252"), "Windows-1252", text.encode()),
+        (windows.encode("utf-16-be"), "UTF-16 BE", text.encode()),
+        (windows.encode(), "Exact bytes", windows.encode()),
+    ]:
         choose_file(browser, "chosen.json", content)
         browser.click(encoding)
         browser.screenshot_layouts("load-file")

@@ -38,7 +38,7 @@ declare -A executable listed
 passed=0 ignored=0 repeated=() inconclusive=() differences=()
 
 read_differences() {
-    local line entry_commit format='^([^ ]+) \| ((broker|compat) [^ ]+) \| ((corrected result|closed hole) \| .+)$'
+    local line entry_commit format='^([^ ]+) \| ((broker|compat) [^ ]+) \| ((corrected result|closed hole|safer default) \| .+)$'
     while IFS= read -r line || [[ -n $line ]]; do
         [[ -n $line && $line != '#'* ]] || continue
         [[ $line =~ $format ]] || die "$DIFFERENCES has a malformed line: $line"

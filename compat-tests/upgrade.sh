@@ -6,7 +6,7 @@
 #
 # A revision is built from git, once: its binary is kept in target/previous-release. DOHLE_BIN names the newer binary, as in all tests.
 set -euo pipefail
-readonly PREVIOUS_RELEASE=4dd2aaf1
+readonly PREVIOUS_RELEASE=74ba4c15
 older=${1:-$PREVIOUS_RELEASE}
 [ "$older" != --print-binary ] || older=$PREVIOUS_RELEASE
 [ ! -f "$older" ] || older=$(realpath "$older")
@@ -35,26 +35,8 @@ if [ "${1:-}" = --print-binary ]; then
     exit
 fi
 
-skip=()
-if [[ $("$older" config) == *remote.log.storage.url* ]]; then
-    skip=(--skip rolling::tiered_storage_waits_for_the_last_node)
-    echo "skipped: ${skip[1]}, which needs a release without tiered storage"
-fi
-if [[ $("$older" config) == *zone.bucket.url* ]]; then
-    skip+=(--skip rolling::bucket_transport_waits_for_the_last_node)
-    echo "skipped: ${skip[-1]}, which needs a release without the bucket transport"
-fi
-if [[ $("$older" config) == *iceberg.* ]]; then
-    skip+=(--skip rolling::tables_wait_for_the_last_node)
-    echo "skipped: ${skip[-1]}, which needs a release without Iceberg tables"
-fi
-if [[ $("$older" config) == *log.quorum.acks* ]]; then
-    skip+=(--skip rolling::quorum_acks_wait_for_the_last_node)
-    echo "skipped: ${skip[-1]}, which needs a release without quorum acknowledgments"
-fi
-
 # Cargo also succeeds if a filter matches no test, or if the tests are ignored.
 for filter in rolling:: damage::rollback_and_second_upgrade; do
-    DOHLE_OLDER_BIN=$older DOHLE_COMPAT=all cargo test --workspace --test compat -- "$filter" "${skip[@]}" | tee "$work/test.log"
+    DOHLE_OLDER_BIN=$older DOHLE_COMPAT=all cargo test --workspace --test compat -- "$filter" | tee "$work/test.log"
     grep -Eq ' [1-9][0-9]* passed; 0 failed; 0 ignored' "$work/test.log" || die "the tests named $filter are missing or were ignored"
 done

@@ -6,6 +6,7 @@
 mod dependencies;
 mod logging;
 mod platform;
+mod releases;
 mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};

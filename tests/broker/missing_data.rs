@@ -124,7 +124,7 @@ fn a_members_options_without_voters_bootstrap_no_cluster() {
     let mut broker = BrokerProcess::spawn(options);
     await_log(&broker, "dohle: ensemble.voters: is not set");
     assert!(!broker.dir.path().join("data").exists());
-    let own = crate::process::free_address();
+    let own = free_address();
     restart(&mut broker, &format!("{options} ensemble.voters=1@{own}"));
     restart(&mut broker, &format!("{options} ensemble.listener={own}"));
 }

@@ -31,14 +31,19 @@ impl BrokerProcess {
 
     /// Does not wait until the broker is ready.
     pub(crate) fn spawn(options: &str) -> Self {
-        let mut broker = Self {
+        let mut broker = Self::stopped();
+        broker.restart(options);
+        broker
+    }
+
+    /// `restart` starts it, with the log directory `data` in `dir`.
+    pub(crate) fn stopped() -> Self {
+        Self {
             kafka: free_address(),
             http: free_address(),
             process: None,
             dir: tempfile::tempdir().unwrap(),
-        };
-        broker.restart(options);
-        broker
+        }
     }
 
     /// Kills the broker, and starts it with the same data. Does not wait until it is ready.

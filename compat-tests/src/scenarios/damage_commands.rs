@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context as _, Result, ensure};
-use dohle_testkit::process::Process;
 use dohle_testkit::wait;
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::Test;
 use super::damage::{Fault, Outcome, files, flip_text, log_command, metric, outcome, stop};
+use super::rolling::{start_older, with_older};
 use crate::broker::run_dohle;
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::spoken::{self, settled};
@@ -27,13 +27,6 @@ const COMPACTED: &[(&str, &str)] = &[
 ];
 
 pub fn listed() -> Vec<Test> {
-    let mut rollback = Test::new("damage::rollback_and_second_upgrade", |_| rollback()).ours_only();
-    if std::env::var_os(super::rolling::OLDER).is_none() {
-        rollback.forbidden = Some(format!(
-            "{}=path names the older binary",
-            super::rolling::OLDER
-        ));
-    }
     vec![
         Test::new("damage::running_brokers_repair_each_other", |_| running()).ours_only(),
         Test::new("damage::verify_only_reads_a_stopped_broker", |_| stopped()).ours_only(),
@@ -50,7 +43,7 @@ pub fn listed() -> Vec<Test> {
             skip_with_lagging_replica()
         })
         .ours_only(),
-        rollback,
+        with_older("damage::rollback_and_second_upgrade", rollback),
     ]
 }
 
@@ -559,18 +552,12 @@ fn skip_markers() -> Result<()> {
 }
 
 /// An older release opens and modifies the current release's files. The current release then opens them again and finds no damage.
-fn rollback() -> Result<()> {
-    let older = std::env::var_os(super::rolling::OLDER).context("no older binary")?;
+fn rollback(older: &Path) -> Result<()> {
     let cluster = Cluster::start(1, &[])?;
     let (address, mut values) = (cluster.address(1), fill(&cluster, "t", &[1])?);
     for (round, signal) in [Signal::TERM, Signal::KILL].into_iter().enumerate() {
         stop(&cluster, 1, signal)?;
-        let mut command = std::process::Command::new(&older);
-        command.current_dir(cluster.node_dir(1)).arg("dohle.toml");
-        let mut process = Process::start(&mut command, &cluster.node_dir(1).join("older.log"))?;
-        wait::until("the older release is ready", wait::SOON, || {
-            Ok(cluster.http_get(1, "/health/ready").ok())
-        })?;
+        let mut process = start_older(&cluster, older)?;
         let more = spoken::values(&format!("older{round}"), RECORDS);
         spoken::write(&address, "t", -1, &more)?;
         values.extend(more);

@@ -1,6 +1,6 @@
 //! Quorum acknowledgments, and followers that are cut off. No replica leaves the ISR by a timeout, so a write that waits for one fails its test.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::Test;
-use super::rolling::OLDER;
+use super::rolling::with_older;
 use super::staying::brokers;
 use crate::broker::run_dohle;
 use crate::ensemble::{Cluster, Nodes};
@@ -43,12 +43,7 @@ pub fn listed() -> Vec<Test> {
                 cut_off_follower,
             )
         },
-        Test {
-            forbidden: std::env::var_os(OLDER)
-                .is_none()
-                .then(|| format!("{OLDER}=path names the older binary")),
-            ..test("rolling::rollback_after_quorum_acks", rollback)
-        },
+        with_older("rolling::rollback_with_quorum_acks", rollback),
     ]
 }
 
@@ -155,22 +150,14 @@ fn cut_off_follower() -> Result<()> {
     shown(&leader, "t", |t| t.in_sync == 3).map(drop)
 }
 
-/// Follows the manual's steps.
-fn rollback() -> Result<()> {
-    let older = PathBuf::from(std::env::var_os(OLDER).context(OLDER)?);
+fn rollback(older: &Path) -> Result<()> {
     let cluster = Cluster::start(3, &OPTIONS[..2])?;
     let (first, written) = (cluster.address(1), values("v", 10));
     create(&first, "t", &[1, 2, 3], &[("quorum.acks", "true")])?;
     wait_for_metric(&cluster, 1, "dohle_quorum_partitions 1")?;
     write(&first, "t", -1, &written)?;
-    command(&cluster, 1, "configs reset topic/t quorum.acks")?;
-    wait_for_metric(&cluster, 1, "dohle_quorum_partitions 0")?;
     for node in 1..=3 {
-        wait::soon("the node is ready for a rollback", || {
-            let log = std::fs::read_to_string(cluster.node_dir(node).join("log"))?;
-            Ok(log.contains("wrote a metadata snapshot without quorum sets"))
-        })?;
-        let mut restart = Command::new(&older);
+        let mut restart = Command::new(older);
         restart.args(["cluster", "restart", &node.to_string(), "--dir"]);
         let output = restart
             .arg(cluster.node_dir(node).parent().context("no directory")?)

@@ -41,7 +41,6 @@ mod settings;
 mod stray_secrets;
 mod stream_tokenizer;
 pub mod table_options;
-mod text;
 pub mod tiered_topic;
 mod toml_file;
 pub mod topic;
@@ -70,7 +69,6 @@ pub use security::{
     AuthorizerClass, ClientAuth, LISTENER_PREFIX, PAGES, TokenJudge, option_of_listener,
 };
 pub use service_options::broker_options;
-pub use text::read_text;
 pub use topic_options::{TOPIC_OPTIONS, TopicConfig};
 pub use value::without_unit;
 pub use value::{

@@ -19,7 +19,9 @@ pub mod rate_windows;
 pub mod shortfall;
 pub mod small_map;
 pub mod state_machine;
+pub mod text;
 pub mod types;
+pub mod units;
 pub mod url_credentials;
 
 /// The Apache Kafka release whose behavior dohle follows.

@@ -3,6 +3,7 @@
 //! The unit comes from the option's name. Topic, broker and group options and the byte rate quotas are known.
 
 use dohle_base::config::{self, OptionSpec, Unit, without_unit};
+use dohle_base::units::{DURATIONS, exact};
 
 const UNLIMITED: &str = "unlimited";
 const BYTE_RATE_QUOTAS: [&str; 2] = ["producer_byte_rate", "consumer_byte_rate"];
@@ -31,13 +32,6 @@ const SIZES: [(i64, &str); 7] = [
     (1 << 20, "MiB"),
     (1_000_000, "MB"),
     (1 << 10, "KiB"),
-];
-const DURATIONS: [(i64, &str); 5] = [
-    (86_400_000, "d"),
-    (3_600_000, "h"),
-    (60_000, "min"),
-    (1000, "s"),
-    (1, "ms"),
 ];
 
 fn spec(name: &str) -> Option<&'static OptionSpec> {
@@ -118,19 +112,13 @@ pub fn readable(name: &str, value: &str) -> Option<String> {
     if unlimited_value(name) == Some(value.trim()) {
         return Some(UNLIMITED.to_owned());
     }
-    let number: i64 = value.trim().parse().ok().filter(|number| *number > 0)?;
+    let number: i64 = value.trim().parse().ok()?;
     let (scale, units): (i64, &[(i64, &str)]) = match unit(name) {
-        Unit::None => return None,
         Unit::Bytes if config::missing_unit(name, value).is_some() => (1, &[(1, "B")]),
         Unit::Bytes => (1, SIZES.as_slice()),
-        Unit::Ms => (1, DURATIONS.as_slice()),
-        Unit::Seconds => (1000, DURATIONS.as_slice()),
-        Unit::Minutes => (60_000, DURATIONS.as_slice()),
-        Unit::Hours => (3_600_000, DURATIONS.as_slice()),
+        duration => (duration.ms()?, DURATIONS.as_slice()),
     };
-    let amount = number.checked_mul(scale)?;
-    let (factor, suffix) = units.iter().find(|(factor, _)| amount % factor == 0)?;
-    Some(format!("{}{suffix}", amount / factor))
+    exact(number.checked_mul(scale)?, units)
 }
 
 #[cfg(test)]

@@ -150,10 +150,7 @@ pub struct Client {
 }
 
 fn shown((host, port): &Address) -> String {
-    match host.contains(':') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
-    }
+    dohle_base::config::HostPort::new(host, *port).to_string()
 }
 
 impl Client {

@@ -5,6 +5,7 @@
 
 use std::str::FromStr;
 
+use dohle_base::units::ms_in;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp, ZonedDateTime};
@@ -161,15 +162,8 @@ fn time(text: &str, zone: &Zone) -> Result<i64, String> {
 /// Converts `90s`, `15m`, `15min`, `2h`, `7d` or `1w` to milliseconds.
 fn ago(text: &str) -> Option<i64> {
     let (digits, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic())?);
-    let seconds = match unit {
-        "s" => 1,
-        "m" | "min" => 60,
-        "h" => 3600,
-        "d" => 86_400,
-        "w" => 604_800,
-        _ => return None,
-    };
-    non_negative(digits)?.checked_mul(seconds * 1000)
+    // A number with `ms` is more likely a timestamp than an age.
+    non_negative(digits)?.checked_mul(ms_in(unit).filter(|_| unit != "ms")?)
 }
 
 /// The machine's time zone, or UTC if it has none. An unknown zone in `TZ` is an error, because falling back to UTC would select the wrong records.

@@ -94,7 +94,7 @@ impl Login {
                     }
                 }
                 Self::TokenFile(path) => {
-                    let token = dohle_base::config::read_text(path);
+                    let token = dohle_base::text::read(path);
                     let token =
                         token.map_err(|error| refused(format!("{}: {error}", path.display())))?;
                     Self::with_token(connection, token.trim(), &BTreeMap::new()).await?;

@@ -153,7 +153,7 @@ pub struct DamagedReplica {
     /// The log is compacted. These brokers have some of its damaged records, but their logs are damaged elsewhere.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub alternatives: Vec<i32>,
-    /// An offset of each damaged range in which a reachable replica has records. `None` from an earlier release, which rejects `keep_held`.
+    /// An offset of each damaged range in which a reachable replica has records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<Vec<i64>>,
 }

@@ -37,7 +37,7 @@ pub fn access_notes(access: Option<Access>) -> Vec<&'static str> {
     const HIDDEN: &str = "ACLs may hide topics and groups from this user; those were not checked, and can appear not to exist";
     const DENIED: &str =
         "the brokers' own diagnostics were not checked: they require Describe on the cluster";
-    const UNSUPPORTED: &str = "some checks were skipped: they require dohle 0.6 or later";
+    const UNSUPPORTED: &str = "some checks were skipped: the brokers do not support them";
     match access {
         None => vec![HIDDEN, UNSUPPORTED],
         Some(access) if !access.may_describe_cluster => vec![HIDDEN, DENIED],

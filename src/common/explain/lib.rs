@@ -42,6 +42,8 @@ use std::fmt;
 
 use serde::Serialize;
 
+pub use dohle_base::units::bytes;
+
 /// One problem, with its cause, the evidence and the recommended action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
@@ -104,26 +106,12 @@ pub fn span(ms: i64) -> String {
     format!("{} {name}", ms / unit)
 }
 
-/// Formats a size, such as `70 GiB` or `1.5 MiB`.
-pub fn bytes(count: u64) -> String {
-    const UNITS: [(u64, &str); 4] = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
-    let unit = UNITS.iter().find(|(bits, _)| count >= 1 << bits);
-    let Some((bits, name)) = unit else {
-        return format!("{count} bytes");
-    };
-    let value = count as f64 / (1_u64 << bits) as f64;
-    match value < 10.0 {
-        true => format!("{value:.1} {name}"),
-        false => format!("{value:.0} {name}"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn times_and_sizes_are_short() {
+    fn durations_are_short() {
         let table = [
             (0, "0 s"),
             (90_000, "90 s"),
@@ -133,10 +121,6 @@ mod tests {
         ];
         for (ms, expected) in table {
             assert_eq!(span(ms), expected);
-        }
-        let table = [(0, "0 bytes"), (1536, "1.5 KiB"), (70 << 30, "70 GiB")];
-        for (count, expected) in table {
-            assert_eq!(bytes(count), expected);
         }
     }
 }

@@ -20,7 +20,7 @@ pub struct Membership {
     pub has_quorum: bool,
 }
 
-/// Whether a broker with this cluster's id belongs to another cluster. `theirs` is `None` if it is not dohle 0.6. A broker that is only cut off may
+/// Whether a broker with this cluster's id belongs to another cluster. `theirs` is `None` if it does not support the query. A broker that is only cut off may
 /// also list none of this cluster's running brokers, but has no quorum.
 pub fn is_other_cluster(
     own_mark: Option<u64>,

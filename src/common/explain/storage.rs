@@ -49,7 +49,7 @@ pub fn add(answer: &mut Answer, broker: i32, report: &Report) {
                 "this happens if a node starts from an old snapshot or backup while the nodes with newer metadata are down".to_owned(),
             ],
             next: "keep the strays on all brokers. To recover their records, copy them to a separate node, run `dohle log adopt` there, and copy the topics \
-                   back (see \"A topic's metadata\" in recovery.md). If a release before 0.5 deleted these topics, delete their strays instead".to_owned(),
+                   back (see \"A topic's metadata\" in recovery.md). If these topics were deleted on purpose, delete their strays instead".to_owned(),
         });
     }
     for group in &report.strays {

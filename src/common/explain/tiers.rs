@@ -16,7 +16,7 @@ pub enum Subject {
     Leader,
     /// A list of `Problem` (`services/tiered/service/problem.rs`).
     Problems,
-    /// The backup's list of `Problem`, which may be empty. It is separate because earlier releases cannot decode these kinds.
+    /// The backup's list of `Problem`, which may be empty.
     Backup,
 }
 

@@ -1,6 +1,6 @@
 //! The traffic of one broker, which the console of another broker requests as JSON in a tagged field of DescribeCluster.
 //!
-//! Earlier releases ignore the field. Times are sent as ages, so the brokers' clocks need not agree.
+//! Times are sent as ages, so the brokers' clocks need not agree.
 
 use serde::{Deserialize, Serialize};
 

@@ -6,9 +6,8 @@
 //!   before it fetches, because any other leader ignores the field.
 //! * A flush report amends the list of a fetch that is still waiting. It is a frame with the API key [`REPORT_KEY`], and has no response.
 //! * A report without entries is an *interrupt*: the leader responds to that fetch at once. A leader that supports interrupts returns [`LEVEL`] as
-//!   the field's first byte. An earlier leader returns an empty field, and ignores the report.
+//!   the field's first byte.
 //! * The rest of the response's field has 32-byte entries with the leader's producer expiry markers: topic id, partition, offset and leader epoch.
-//!   An earlier follower ignores them.
 //!
 //! A list consists of the fetch id (8 bytes) and 28-byte entries: topic id, partition and offset. A report consists of the key, the
 //! follower's node id, and a list. All numbers are big-endian.

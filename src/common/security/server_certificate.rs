@@ -7,13 +7,12 @@
 //!
 //! * its user has ClusterAction on the cluster, which is what Kafka's controllers require;
 //! * it contains a host listed in `ensemble.tls.hosts`;
-//! * it belongs to a known node, that is, a voter or a registered node. The voters of a new cluster and nodes running an older
-//!   release therefore need no extra option.
+//! * it belongs to a known node, that is, a voter or a registered node. The voters of a new cluster therefore need no extra option.
 //!
 //! A certificate for a node's host does not necessarily belong to the node, because other programs on that host may have one. The
 //! subject must therefore also match the one that the node registered, or the one that a voter presents when contacted at its own
-//! address. A node's own claims count for nothing: its id and directory id are not secret. A non-voter running an earlier release has
-//! registered no subject; until it is upgraded, it is recognized by host alone, and only under its own node id.
+//! address. A node's own claims count for nothing: its id and directory id are not secret. A non-voter that has
+//! registered no subject is recognized by host alone, and only under its own node id.
 //!
 //! Neither an empty subject nor a wildcard host identifies a specific node.
 
@@ -55,7 +54,7 @@ pub struct KnownServer {
     pub votes: bool,
     /// The hosts at which other nodes and clients reach the node.
     pub hosts: Vec<String>,
-    /// The subject of the certificate that the node registered. Earlier releases and dedicated controllers register none.
+    /// The subject of the certificate that the node registered. Dedicated controllers register none.
     pub subject: Option<String>,
 }
 

@@ -145,7 +145,7 @@ fn escaped(value: &str) -> String {
     outer
 }
 
-/// Converts a certificate name from the format of earlier releases, which wrote attributes without a keyword as text and did not escape `=` and
+/// Converts a certificate name to the canonical form from one that has attributes without a keyword as text, and does not escape `=` and
 /// `#` in values. `None` if the name is unchanged or is not a certificate name.
 pub fn respelt(name: &str) -> Option<String> {
     let mut now = String::new();

@@ -3,8 +3,7 @@
 //! The live group decides who may commit; the offsets themselves are hard state. Offsets of subscribed topics never expire. An Empty group's
 //! offsets expire when the group has been empty for the retention time. Other offsets expire that long after their last commit.
 //!
-//! The offsets of a `KeptTopic` move to a name that no topic can have, and stay there until the topic's record is removed. To an earlier release,
-//! they are the offsets of a deleted topic, so it hides and deletes them.
+//! The offsets of a `KeptTopic` move to a name that no topic can have, and stay there until the topic's record is removed.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};

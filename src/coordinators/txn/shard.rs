@@ -213,7 +213,7 @@ impl TxnCoordinatorShard {
 
     /// Aborts the transaction that began at `started`, as its timeout would. Fails with INVALID_TXN_STATE if it was committed or has a successor.
     ///
-    /// The epoch cannot identify a transaction, because clients without KIP-890 keep it. This is no `Request`, because that enum is released.
+    /// The epoch cannot identify a transaction, because clients without KIP-890 keep it.
     pub fn decide_abort(
         &mut self,
         hard: &TxnCoordinatorState,

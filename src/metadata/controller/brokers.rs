@@ -14,7 +14,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::cluster::features::METADATA_VERSION;
-use crate::cluster::releases::QUORUM_ACKS;
 use crate::command::{ApiError, ChangeBroker, MarkBrokers, RegisterBroker};
 use crate::decide::Settings;
 use crate::image::{BrokerRegistration, MetadataImage};
@@ -130,13 +129,6 @@ fn check_registration(image: &MetadataImage, command: &RegisterBroker) -> Result
             "Broker {broker} is already registered with directory {}",
             dohle_base::types::TopicId(directory)
         ));
-    }
-    if image.quorum_set_count() > 0 && command.reads < Some(QUORUM_ACKS) {
-        let reason = format!(
-            "Broker {} runs a release without quorum.acks. Upgrade it, or disable quorum.acks and log.quorum.acks first.",
-            command.id
-        );
-        return Err(ApiError::new(ErrorCode::UnsupportedVersion, reason));
     }
     check_features(image, command)
 }

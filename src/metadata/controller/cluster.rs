@@ -3,6 +3,5 @@
 pub mod cluster_events;
 pub mod controller_key;
 pub mod features;
-pub mod founding_mark;
 pub mod producer_ids;
 pub mod releases;

@@ -232,13 +232,13 @@ pub struct RegisterBroker {
     /// The broker epoch of the previous process, if that process flushed and closed its logs.
     #[n(12)]
     pub ended_cleanly: Option<Zxid>,
-    /// The key by which other nodes authenticate this process (`common/security/peer_login.rs`). Older releases have none.
+    /// The key by which other nodes authenticate this process (`common/security/peer_login.rs`).
     #[n(13)]
     pub process_key: Option<ByteVec>,
-    /// The subject of the certificate that the node presents to the ensemble (`common/security/server_certificate.rs`). Older releases have none.
+    /// The subject of the certificate that the node presents to the ensemble (`common/security/server_certificate.rs`).
     #[n(14)]
     pub ensemble_certificate: Option<String>,
-    /// How long the broker keeps leading after its last contact with the ensemble (`lease.rs`). Older releases do not report it.
+    /// How long the broker keeps leading after its last contact with the ensemble (`lease.rs`).
     #[n(15)]
     pub lease_ms: Option<i64>,
 }

@@ -7,7 +7,7 @@
 pub mod client_metrics;
 pub mod cluster_options;
 pub mod defaults;
-pub(crate) mod previous_release;
+pub mod previous_release;
 pub mod quorum;
 pub mod schema;
 pub mod static_options;
@@ -224,7 +224,8 @@ fn change(
     schema.validate(resource, &overrides)?;
     if resource.kind == ConfigResourceType::Topic {
         let before = image.configs(resource.kind, &resource.name);
-        check_tiering(image, before, &overrides)?;
+        tiered_topic::validate_change(before, &overrides)
+            .map_err(|error| ApiError::new(ErrorCode::InvalidConfig, error.to_string()))?;
         defaults::check_essentials(&resource.name, before, &overrides)?;
         let unmarked = image
             .topic_id(&resource.name)
@@ -258,26 +259,6 @@ fn check_min_insync_replicas(
         return Ok(());
     };
     Err(ApiError::new(ErrorCode::InvalidConfig, reason))
-}
-
-/// Checks a change of `remote.storage.enable`. Disabling it needs explicit confirmation, and enabling it requires that every node run a release that
-/// supports tiered storage.
-pub(crate) fn check_tiering(
-    image: &MetadataImage,
-    before: &ConfigOverrides,
-    after: &ConfigOverrides,
-) -> Result<(), ApiError> {
-    let invalid = |message: String| ApiError::new(ErrorCode::InvalidConfig, message);
-    tiered_topic::validate_change(before, after).map_err(|error| invalid(error.to_string()))?;
-    let enables = tiered_topic::is_enabled(after) && !tiered_topic::is_enabled(before);
-    if !enables || image.supports_tiered_storage() {
-        return Ok(());
-    }
-    let oldest = image.brokers().min_by_key(|broker| broker.reads);
-    let node = oldest.map_or(NodeId::NONE, |broker| broker.id);
-    Err(invalid(format!(
-        "Tiered storage cannot be enabled, because node {node} runs a release that does not support it. Upgrade or unregister that node first."
-    )))
 }
 
 pub(crate) fn check_value_sizes(overrides: &ConfigOverrides) -> Result<(), ApiError> {

@@ -6,7 +6,6 @@ use uuid::Uuid;
 
 use crate::brokers::directories;
 use crate::brokers::vetting::probation;
-use crate::cluster::releases::ReleaseObstacle;
 use crate::cluster::{features, producer_ids};
 use crate::command::{AlterPartition, ApiError, Command, PaidReply, Reply};
 use crate::image::MetadataImage;
@@ -119,19 +118,10 @@ pub trait ConfigSchema {
     fn broker_weights(&self) -> Option<&BrokerWeights> {
         None
     }
-
-    /// A dedicated controller that prevents quorum sets. The image has only the releases of brokers.
-    fn release_obstacle(&self) -> Option<ReleaseObstacle> {
-        None
-    }
 }
 
-/// Adds the active controller's observations to a schema. They cannot be fields of `Environment`, whose fields are released.
-pub struct WithObservations<'a>(
-    pub &'a dyn ConfigSchema,
-    pub &'a BrokerWeights,
-    pub Option<ReleaseObstacle>,
-);
+/// Adds the active controller's observations to a schema.
+pub struct WithObservations<'a>(pub &'a dyn ConfigSchema, pub &'a BrokerWeights);
 
 impl ConfigSchema for WithObservations<'_> {
     fn validate(
@@ -160,10 +150,6 @@ impl ConfigSchema for WithObservations<'_> {
 
     fn broker_weights(&self) -> Option<&BrokerWeights> {
         Some(self.1)
-    }
-
-    fn release_obstacle(&self) -> Option<ReleaseObstacle> {
-        self.2
     }
 }
 

@@ -85,13 +85,13 @@ pub struct BrokerRegistration {
     pub observes: bool,
     /// The newest format of commands and records that the broker can read (`releases.rs`).
     pub reads: u32,
-    /// `log.durable.acks` in the broker's config file. Older releases do not report it.
+    /// `log.durable.acks` in the broker's config file.
     pub durable_acks: Option<bool>,
-    /// The key by which other nodes authenticate this process. Older releases have none.
+    /// The key by which other nodes authenticate this process.
     pub process_key: Option<ByteVec>,
-    /// The subject of the certificate that the node presents to the ensemble, if any. Older releases do not report it.
+    /// The subject of the certificate that the node presents to the ensemble, if any.
     pub ensemble_certificate: Option<String>,
-    /// How long the broker keeps leading after its last contact with the ensemble (`lease.rs`). Older releases do not report it.
+    /// How long the broker keeps leading after its last contact with the ensemble (`lease.rs`).
     pub lease_ms: Option<i64>,
 }
 

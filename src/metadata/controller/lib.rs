@@ -13,6 +13,7 @@ pub mod deleted_records;
 mod entry_limits;
 pub mod image;
 pub mod links;
+pub mod migrate;
 pub mod partitions;
 pub mod records;
 pub mod recovery;
@@ -35,7 +36,7 @@ pub use image::topic_image::{PartitionState, TopicImage};
 pub use records::Record;
 
 pub use brokers::{disk_health, lease, request_target, sessions, vetting};
-pub use cluster::{cluster_events, features, founding_mark, producer_ids, releases};
+pub use cluster::{cluster_events, features, producer_ids, releases};
 pub use configs::{client_metrics, cluster_options, schema, static_options};
 pub use image::{delta, node_list, snapshot, topic_image};
 pub use partitions::{alter_partition, balance, elect_leaders, handover, quorum, reassignment};

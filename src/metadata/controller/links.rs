@@ -240,7 +240,7 @@ fn delete(image: &MetadataImage, name: &str) -> Result<Vec<Record>, ApiError> {
 /// The link record that accompanies a topic deletion. A promoted topic belongs to this cluster, so the link must not mirror the source's topic again.
 pub(crate) fn deleted(image: &MetadataImage, topic: &str) -> Option<Record> {
     let linked = image.links().topic(topic)?;
-    (linked.state == MirrorState::Own && image.notes_deleted_of_links()).then(|| {
+    (linked.state == MirrorState::Own).then(|| {
         Record::Link(LinkRecord::Deleted(Deleted {
             link: linked.link.clone(),
             topic: topic.to_owned(),
@@ -346,7 +346,7 @@ fn mirror(
     let factor = wanted.replicas.min(brokers);
     let configured = env.settings.default_replication_factor;
     let factor = factor.max(topics::replication::default_factor(image, configured));
-    // A restored topic may be a copy of one that this cluster has forgotten, because an earlier release deleted it or this cluster's metadata was restored too.
+    // A restored topic may be a copy of one that this cluster has forgotten, because its deletion left no fingerprint or this cluster's metadata was restored too.
     let is_restored = wanted.epochs.iter().copied().any(restore::follows_restore);
     let mut records = create_mirror_topic(image, wanted, !is_restored, factor, env)?;
     mark_mirrored(&mut records, &wanted.epochs);

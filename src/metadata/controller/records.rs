@@ -80,7 +80,7 @@ impl Record {
 pub struct ClusterRecord {
     #[n(0)]
     pub cluster_id: String,
-    /// The random cluster mark. It is needed because `cluster.id` can give two clusters the same id. Older releases have none.
+    /// The random cluster mark. It is needed because `cluster.id` can give two clusters the same id. `migrate` adds a missing one.
     #[n(1)]
     pub founding: Option<u64>,
 }
@@ -178,7 +178,7 @@ pub struct RegisterBrokerRecord {
     /// The subject of the certificate that the node presents to the ensemble.
     #[n(16)]
     pub ensemble_certificate: Option<String>,
-    /// How long the broker keeps leading after its last contact with the ensemble (`lease.rs`). Older releases do not report it.
+    /// How long the broker keeps leading after its last contact with the ensemble (`lease.rs`).
     #[n(17)]
     pub lease_ms: Option<i64>,
 }
@@ -392,8 +392,7 @@ pub enum ConfigResourceType {
     Topic,
     #[n(4)]
     Broker,
-    /// The controller never stores log levels, so commands and records reuse this type for the records of `services`. Earlier releases do not know its CBOR
-    /// number, and report that a newer version wrote the record.
+    /// The controller never stores log levels, so commands and records reuse this type for the records of `services`.
     #[n(64)]
     BrokerLogger,
     #[n(16)]

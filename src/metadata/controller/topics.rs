@@ -223,7 +223,6 @@ pub(crate) fn create_one(
     if !overrides.is_empty() {
         configs::check_value_sizes(&overrides)?;
         env.schema.validate(&resource, &overrides)?;
-        configs::check_tiering(image, &ConfigOverrides::new(), &overrides)?;
         configs::transport::check(image, name, &overrides, env.schema)?;
         configs::tables::check(image, name, &overrides, env.schema)?;
         configs::quorum::check(image, &resource, &overrides, env.schema)?;

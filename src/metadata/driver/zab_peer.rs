@@ -44,7 +44,6 @@ use dohle_base::metrics::Metrics;
 use dohle_base::rate_windows::Windows;
 use dohle_base::types::{NodeId, TimestampMs, Zxid};
 use dohle_controller::command::ApiError;
-use dohle_controller::releases::ReleaseObstacle;
 use dohle_controller::snapshot::RecordsError;
 use dohle_controller::{Command, ConfigSchema, MetadataDelta, MetadataImage, Reply, Settings};
 use dohle_host::monotonic_clock;
@@ -141,11 +140,6 @@ pub enum SubmitError {
     /// The command had no effect.
     #[error("Unable to perform excessively large batch operation.")]
     TooLarge,
-    /// The command had no effect.
-    #[error(
-        "Node {0} was last seen running an older release that does not support this operation. Upgrade or unregister the node."
-    )]
-    TooOld(NodeId),
     #[error("the metadata can no longer be changed: {0}")]
     Failed(Arc<str>),
 }
@@ -158,7 +152,6 @@ impl From<SubmitError> for ApiError {
             SubmitError::TimedOut => ErrorCode::RequestTimedOut,
             SubmitError::Misunderstood => ErrorCode::UnknownServerError,
             SubmitError::TooLarge => ErrorCode::PolicyViolation,
-            SubmitError::TooOld(_) => ErrorCode::UnsupportedVersion,
             SubmitError::Failed(_) => ErrorCode::KafkaStorageError,
         };
         ApiError::new(code, error.to_string())
@@ -341,9 +334,6 @@ impl MetadataHandle {
     /// Returns once this node has applied the result, or knows that the command changed nothing.
     pub fn submit(&self, command: Command) -> BoxFuture<'_, Result<Reply, SubmitError>> {
         Box::pin(async move {
-            if let Some(node) = self.image().too_old_for(&command) {
-                return Err(SubmitError::TooOld(node));
-            }
             match self.call_leader(LeaderRequest::command(command)).await? {
                 LeaderResponse::Reply(reply) => Ok(reply),
                 _ => Err(SubmitError::Misunderstood),
@@ -356,17 +346,12 @@ impl MetadataHandle {
         Ok(self.quorum_and_clock().await?.0)
     }
 
-    /// Like `describe_quorum`, with the leader's wall clock if its release reports it.
+    /// Like `describe_quorum`, with the leader's wall clock.
     pub async fn quorum_and_clock(&self) -> Result<(Quorum, Option<TimestampMs>), SubmitError> {
         match self.call_leader(LeaderRequest::DescribeQuorum).await? {
             LeaderResponse::Quorum(quorum, wall_ms) => Ok((quorum, wall_ms.map(TimestampMs))),
             _ => Err(SubmitError::Misunderstood),
         }
-    }
-
-    /// The dedicated controller that prevents quorum sets. The active controller may know a release that this node does not.
-    pub fn release_obstacle(&self) -> Option<ReleaseObstacle> {
-        *self.status.release_obstacle.lock()
     }
 
     /// `None` if this node has no peer connections, so that no other node can join it.

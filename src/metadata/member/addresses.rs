@@ -32,7 +32,7 @@ const MAX_REFERRED_ADDRESSES: usize = 2;
 /// After this many timeouts without a leader, a node follows a leader that its own list of voters cannot confirm.
 const TIMEOUTS_BEFORE_JOINING: i64 = 2;
 
-/// Sent as a driver message, which earlier releases ignore. It follows the encoding rules of `controller::records`.
+/// Sent as a driver message. It follows the encoding rules of `controller::records`.
 #[derive(Debug, Encode, Decode)]
 enum AddressMessage {
     /// To a node without a leader: the sender's leader, and its addresses.
@@ -136,7 +136,7 @@ impl<H: Host> Member<H> {
 
     /// The node at the address of an `Output::Probe` has introduced itself.
     pub fn on_probed(&mut self, hello: &Hello) {
-        let is_member = hello.is_new != Some(true)
+        let is_member = !hello.is_new
             && hello.cluster_id.is_some()
             && (self.peer.cluster_id()).is_none_or(|own| Some(own) == hello.cluster_id.as_deref());
         if is_member && self.leader.is_none() && !self.dialing.standalone.contains(&hello.node) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::interface::{Event, Failure, Host, Output, RequestError};
 use crate::leader_requests::LeaderResponse;
 use crate::member::Member;
+use dohle_controller::configs::previous_release::may_reveal_release;
 use dohle_controller::records::{Record, RequestRecord};
 use dohle_controller::snapshot::{RecordsError, decode_records};
 use dohle_controller::{MetadataDelta, MetadataImage};
@@ -57,7 +58,6 @@ impl<H: Host> Member<H> {
             let records = own.map_or_else(|| records_of(&proposal).map_err(failed), Ok)?;
             (self.image.replay_all(zxid, &records, &mut delta))
                 .map_err(|error| failed(error.into()))?;
-            self.snapshots.on_image(&self.image);
             self.report(Event::Applied {
                 proposal,
                 records: records.len(),
@@ -111,7 +111,9 @@ impl<H: Host> Member<H> {
     }
 
     fn publish(&mut self, delta: MetadataDelta) {
-        self.snapshots.on_delta(&delta);
+        if may_reveal_release(&delta) {
+            self.close_unsupported_peers();
+        }
         self.outputs.push_back(Output::Publish {
             image: Arc::new(self.image.clone()),
             delta: Box::new(delta),

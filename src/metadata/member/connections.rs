@@ -2,13 +2,12 @@
 
 use uuid::Uuid;
 
-use crate::interface::{Host, Identity, Now, Output};
+use crate::interface::{Event, Host, Identity, Now, Output};
 use crate::member::Member;
-use crate::peer_formats::PeerFormats;
 use dohle_base::small_map::SmallMap;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
-use dohle_controller::releases::ReleaseObstacle;
+use dohle_controller::configs::previous_release::{UNSUPPORTED, is_unsupported};
 use dohle_zab::admission::{LocalMembership, disconnect_reason};
 use dohle_zab::{Hello, Input, Message};
 
@@ -23,7 +22,6 @@ struct Connection {
 #[derive(Default)]
 pub(crate) struct Connections {
     connected: SmallMap<NodeId, Connection>,
-    formats: PeerFormats,
     /// The last known reason why each node is not connected.
     pub refusals: SmallMap<NodeId, String>,
     /// Whether the connections have been checked since this node learned its cluster id.
@@ -61,6 +59,11 @@ impl<H: Host> Member<H> {
         assert!(self.outputs.is_empty(), "the outputs were not flushed");
         if let Some(reason) = self.disconnect_reason(&hello) {
             return Err(reason);
+        }
+        if is_unsupported(&self.image, node, hello.incarnation) {
+            self.on_refused(node, None, UNSUPPORTED.to_owned());
+            self.report(Event::UnsupportedPeer(node));
+            return Err(UNSUPPORTED);
         }
         self.peer.meet(&hello);
         self.sessions.on_connected(node, hello.incarnation);
@@ -118,7 +121,6 @@ impl<H: Host> Member<H> {
         }
         self.exchange_addresses(from, &message);
         self.step(Input::Message { from, message }, now);
-        (self.connections.formats).on_message(from, self.peer.format_of(from));
     }
 
     /// A connection attempt has failed. `cluster` is the peer's cluster id, if it belongs to another cluster.
@@ -142,16 +144,6 @@ impl<H: Host> Member<H> {
     fn founding(&self) -> Option<u64> {
         let founding = self.image.founding().or(self.cluster.founding);
         founding.filter(|_| !mutated!(self, FoundingUnmarked))
-    }
-
-    /// The dedicated controller that prevents quorum sets.
-    pub fn release_obstacle(&mut self) -> Option<ReleaseObstacle> {
-        let Connections {
-            formats, connected, ..
-        } = &mut self.connections;
-        formats.check(&self.image, self.options.node, self.peer.voters(), |node| {
-            connected.contains_key(&node)
-        })
     }
 
     /// Tells the driver of a new identity and of new nodes to dial. Without a leader, any input can change them.
@@ -189,6 +181,17 @@ impl<H: Host> Member<H> {
         let ended = open.filter_map(|it| Some((it.hello.node, self.disconnect_reason(&it.hello)?)));
         for (node, reason) in Vec::from_iter(ended) {
             self.close(node, reason);
+        }
+    }
+
+    /// The metadata may reveal a peer's release only after the peer has connected.
+    pub(crate) fn close_unsupported_peers(&mut self) {
+        let open = (self.connections.connected.values()).filter(|it| !it.is_closing);
+        let unsupported =
+            open.filter(|it| is_unsupported(&self.image, it.hello.node, it.hello.incarnation));
+        for node in Vec::from_iter(unsupported.map(|it| it.hello.node)) {
+            self.report(Event::UnsupportedPeer(node));
+            self.close(node, UNSUPPORTED);
         }
     }
 

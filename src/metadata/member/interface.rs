@@ -128,10 +128,11 @@ pub enum Event {
     /// This leader has proposed a voter's new address.
     VoterMoved(NodeId, Voter),
     Formatted(String),
-    /// This leader has proposed the cluster mark of an upgraded cluster.
+    /// This leader has proposed the mark of a cluster that had none.
     Marked,
     SessionExpired(NodeId),
-    SnapshotWithoutQuorumSets,
+    /// This node has rejected a peer, because the peer's release is not supported.
+    UnsupportedPeer(NodeId),
     /// A request from this node, or a response from the leader, is of a later release.
     Undecodable(Option<NodeId>),
     Violation {

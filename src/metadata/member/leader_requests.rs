@@ -20,10 +20,9 @@ use dohle_zab::{Status, Voters};
     reason = "almost every request is a command"
 )]
 pub enum LeaderRequest {
-    /// A controller command. If a set of drained leadership terms is given, the command may end no other terms (`controller::handover`). Earlier
-    /// releases ignore the set.
+    /// A controller command. If a set of drained leadership terms is given, the command may end no other terms (`controller::handover`).
     ///
-    /// With `Some(true)`, a later command has overtaken this one in a failover, so it may no longer change anything. Earlier releases ignore that too.
+    /// With `Some(true)`, a later command has overtaken this one in a failover, so it may no longer change anything.
     #[n(0)]
     Command(
         #[n(0)] Command,
@@ -48,13 +47,12 @@ pub enum LeaderRequest {
 pub enum LeaderResponse {
     #[n(0)]
     Reply(#[n(0)] Reply),
-    /// With the leader's wall clock in milliseconds, which earlier releases omit and ignore.
+    /// With the leader's wall clock in milliseconds.
     #[n(1)]
     Quorum(#[n(0)] Quorum, #[n(1)] Option<i64>),
     #[n(2)]
     VotersChanged(#[n(0)] Result<(), ApiError>),
-    /// Nothing was proposed, because the command would end these undrained leadership terms. Sent only for a command that lists its drained terms, so
-    /// an earlier release never receives this response.
+    /// Nothing was proposed, because the command would end these undrained leadership terms. Sent only for a command that lists its drained terms.
     #[n(3)]
     Undrained(#[n(0)] TermsByLeader),
     /// Not a response: the leader relays another node's request.

@@ -13,18 +13,15 @@ use crate::interface::{Event, Failure, Host};
 use crate::leader_requests::{LeaderRequest, LeaderResponse, Quorum, Relayed, Submitter};
 use crate::member::Member;
 use crate::voter_changes::{Deferred, Requested};
-use dohle_base::error::ErrorCode;
 use dohle_base::small_map::SmallMap;
 use dohle_base::types::{NodeId, TopicId, Zxid};
-use dohle_controller::command::{ApiError, Command, FormatCluster, Reply};
+use dohle_controller::command::{Command, FormatCluster};
 use dohle_controller::handover::{LeadershipTerm, check_drained};
-use dohle_controller::quorum::{AlterQuorum, QuorumChange};
 use dohle_controller::records::{Record, RequestRecord};
-use dohle_controller::releases::ReleaseObstacle;
 use dohle_controller::snapshot::encode_records;
 use dohle_controller::{
     Environment, MetadataDelta, MetadataImage, Mutations, WithObservations, decide, features,
-    founding_mark, producer_ids,
+    migrate, producer_ids,
 };
 use dohle_zab::Request;
 
@@ -194,7 +191,7 @@ impl<H: Host> Member<H> {
             }
             LeaderRequest::Handover(broker, request) => {
                 let is_reachable =
-                    *broker == self.options.node || self.peer.is_upgraded_learner(*broker);
+                    *broker == self.options.node || self.peer.is_learner_up_to_date(*broker);
                 if is_reachable {
                     let request = request.clone();
                     let relayed = LeaderResponse::Handover(Relayed { submitter, request });
@@ -232,10 +229,6 @@ impl<H: Host> Member<H> {
         command: &Command,
         terms: Terms<'_>,
     ) -> Result<Option<LeaderResponse>, Failure> {
-        let obstacle = self.release_obstacle();
-        if let Some(reply) = obstacle.and_then(|obstacle| reject_quorum_sets(command, obstacle)) {
-            return Ok(Some(LeaderResponse::Reply(reply)));
-        }
         if matches!(command, Command::AllocateProducerIds(_)) {
             self.skip_producer_ids()?;
         }
@@ -246,7 +239,7 @@ impl<H: Host> Member<H> {
         let weights = host.broker_weights();
         let mut environment = Environment {
             new_id: &mut || host.new_id(),
-            schema: &WithObservations(host.schema(), &weights, obstacle),
+            schema: &WithObservations(host.schema(), &weights),
             settings: &self.options.settings,
             mutations: Mutations::new(&mut self.buckets, self.now.tick),
         };
@@ -314,13 +307,11 @@ impl<H: Host> Member<H> {
         let Some(image) = self.speculative().filter(|it| it.founding().is_none()) else {
             return Ok(false);
         };
-        let are_upgraded = self.peer.are_voters_upgraded() || mutated!(self, MarkIgnoresVoters);
-        if !are_upgraded || self.peer.digests.is_none() || mutated!(self, NoMark) {
+        if !self.peer.are_voters_connected() {
             return Ok(false);
         }
         let directories = self.peer.voters().iter().map(|(_, voter)| voter.directory);
-        let random = mutated!(self, RandomMark).then(|| Some(self.host.new_id()));
-        let Some(mark) = founding_mark::decide(image, directories.chain(random)) else {
+        let Some(mark) = migrate::founding_mark(image, directories) else {
             return Ok(false);
         };
         self.report(Event::Marked);
@@ -339,18 +330,9 @@ impl<H: Host> Member<H> {
         let command = Command::FormatCluster(FormatCluster {
             cluster_id,
             features: features::of_a_new_cluster(),
-            founding: self.peer.digests.is_some().then(|| self.host.random()),
+            founding: Some(self.host.random()),
         });
         self.propose(&command, Terms::default())?;
         Ok(true)
     }
-}
-
-/// The reply to a command that would store a quorum set.
-fn reject_quorum_sets(command: &Command, obstacle: ReleaseObstacle) -> Option<Reply> {
-    let changes = AlterQuorum::of(command)?.changes;
-    changes.contains(&Some(QuorumChange::Replace)).then(|| {
-        let reason = format!("{obstacle}; upgrade it");
-        Reply::AlterPartition(Err(ApiError::new(ErrorCode::UnsupportedVersion, reason)))
-    })
 }

@@ -22,7 +22,6 @@ use crate::waiting::Waiting;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::MetadataImage;
-use dohle_controller::configs::quorum::is_enabled_anywhere;
 use dohle_controller::image::BrokerRegistration;
 use dohle_controller::lease::{self, Lease};
 use dohle_controller::sessions::Sessions;
@@ -101,9 +100,7 @@ impl<H: Host> Member<H> {
     }
 
     pub fn on_log_shortened(&mut self, log_bytes: u64) {
-        if self.snapshots.on_log_shortened(log_bytes) {
-            self.report(Event::SnapshotWithoutQuorumSets);
-        }
+        self.snapshots.on_log_shortened(log_bytes);
     }
 
     pub fn on_snapshot_taken(&mut self, zxid: Zxid, body: Bytes, now: Now) {
@@ -389,10 +386,8 @@ impl<H: Host> Member<H> {
     }
 
     fn snapshot_if_due(&mut self) {
-        let (image, schema) = (&self.image, self.host.schema());
-        let has_quorum_acks =
-            || is_enabled_anywhere(image, &schema.broker_config().unwrap_or_default());
-        if !self.cluster.has_diverged && self.snapshots.begin_if_due(image, has_quorum_acks) {
+        let image = &self.image;
+        if !self.cluster.has_diverged && self.snapshots.begin_if_due(image) {
             let voters = self.peer.voters_at(image.applied()).clone();
             (self.outputs).push_back(Output::WriteSnapshot(Arc::new(image.clone()), voters));
         }

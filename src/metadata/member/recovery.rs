@@ -54,13 +54,7 @@ pub struct MemberOptions {
 pub struct Stored {
     pub recovered: Recovered,
     pub snapshot: Option<Bytes>,
-    /// Only the simulator passes `None`, to model release 0.1, which has no extensions and no cluster mark.
-    pub checks: Option<Checks>,
-}
-
-/// The evidence for `Peer::enable_checks`.
-#[derive(Debug)]
-pub struct Checks {
+    /// The evidence for `Peer::enable_checks`.
     pub suspected_loss: Option<SuspectedLoss>,
     pub earlier_digests: Vec<Digest>,
 }
@@ -89,10 +83,8 @@ impl<H: Host> Member<H> {
             ..PeerOptions::new(options.node, options.voters.clone())
         };
         let mut peer = Peer::new(peer_options, recovered)?;
-        if let Some(checks) = stored.checks {
-            peer.enable_checks(checks.suspected_loss, checks.earlier_digests);
-            peer.announce_format(releases::NEWEST);
-        }
+        peer.enable_checks(stored.suspected_loss, stored.earlier_digests);
+        peer.announce_format(releases::NEWEST);
         if !options.has_peers {
             founding::can_be_alone(options.node, peer.voters())?;
         }
@@ -124,8 +116,8 @@ impl<H: Host> Member<H> {
     }
 }
 
-/// The cluster mark, if the log has it. Only the first proposals and short ones are searched: a new cluster writes the mark at the start, and an upgraded
-/// cluster writes it in a proposal of its own.
+/// The cluster mark, if the log has it. Only the first proposals and short ones are searched: a new cluster writes the mark at the start, and `migrate`
+/// writes it in a proposal of its own.
 fn mark_in(proposals: &[Proposal]) -> Option<u64> {
     const FIRST: usize = 8;
     const SHORT_BYTES: usize = 128;

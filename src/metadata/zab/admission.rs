@@ -16,8 +16,8 @@ pub struct Hello {
     pub version: u16,
     /// `None` for a node that has never belonged to a cluster.
     pub cluster_id: Option<String>,
-    /// Whether the disk has no metadata. `None` for an older release, which does not report this.
-    pub is_new: Option<bool>,
+    /// Whether the disk has no metadata.
+    pub is_new: bool,
     /// The cluster mark, if known, which distinguishes clusters with the same id.
     pub founding: Option<u64>,
     pub node: NodeId,
@@ -33,9 +33,8 @@ impl Hello {
     pub fn past(&self) -> Past {
         match (&self.cluster_id, self.is_new) {
             (Some(cluster), _) => Past::Member(Some(cluster.clone())),
-            (None, Some(true)) => Past::New,
-            (None, Some(false)) => Past::Member(None),
-            (None, None) => Past::Untold,
+            (None, true) => Past::New,
+            (None, false) => Past::Member(None),
         }
     }
 }
@@ -178,7 +177,7 @@ mod tests {
             let hello = Hello {
                 version: PROTOCOL_VERSION,
                 cluster_id: theirs.0.map(str::to_owned),
-                is_new: Some(false),
+                is_new: false,
                 founding: theirs.1,
                 node: NodeId(node),
                 directory: Uuid::nil(),
@@ -205,7 +204,7 @@ mod tests {
         let hello = |node: i32, directory: u128, cluster: Option<&str>| Hello {
             version: PROTOCOL_VERSION,
             cluster_id: cluster.map(str::to_owned),
-            is_new: None,
+            is_new: false,
             founding: None,
             node: NodeId(node),
             directory: Uuid::from_u128(directory),

@@ -1,4 +1,4 @@
-//! The extension that carries a message between two nodes' drivers, whatever their roles. A `Peer` ignores it, and so do earlier releases.
+//! The extension that carries a message between two nodes' drivers, whatever their roles. A `Peer` ignores it.
 //!
 //! ```text
 //! DRIVER 6 | payload

@@ -1,7 +1,7 @@
-//! Messages added after version 1 of the protocol, in a form that earlier releases tolerate.
+//! Messages beyond version 1 of the protocol, in the form that release 0.6 reads.
 //!
 //! An extension is sent as an ANSWER with a zxid that no proposal can have. GREETING is the first message on a peer connection. At that
-//! point the receiver neither follows nor leads the sender, so an earlier release drops it. The other extensions are sent only to nodes
+//! point the receiver neither follows nor leads the sender, so it cannot be a response. The other extensions are sent only to nodes
 //! that have sent a greeting. Unknown tags and trailing bytes are ignored. Numbers are big-endian.
 //!
 //! ```text
@@ -90,7 +90,7 @@ impl Extension {
 }
 
 impl Peer {
-    /// Enables the checks for damaged and stale disks. Call it before `Input::Start`. Without this call, the peer behaves like an earlier release.
+    /// Enables the checks for damaged and stale disks. Call it before `Input::Start`. Without this call, the peer uses no extensions.
     /// `earlier` has the digests of the proposals that are covered by the snapshot but still on disk.
     pub fn enable_checks(&mut self, suspected_loss: Option<SuspectedLoss>, earlier: Vec<Digest>) {
         let in_memory = self.history.after(Zxid::ZERO).map(Digest::of);
@@ -98,15 +98,10 @@ impl Peer {
         self.inquiry = suspected_loss.map(LossCheck::new);
     }
 
-    /// Whether every voter is connected and runs a release with extensions.
-    pub fn are_voters_upgraded(&self) -> bool {
+    /// Whether every voter is connected and has sent its greeting.
+    pub fn are_voters_connected(&self) -> bool {
         let mut voters = self.voters().nodes();
         voters.all(|node| node == self.id || self.extension_peers.contains(&node))
-    }
-
-    /// Whether the node is an up-to-date learner, which `answer` can reach, and runs a release with extensions.
-    pub fn is_upgraded_learner(&self, node: NodeId) -> bool {
-        self.is_learner_up_to_date(node) && self.extension_peers.contains(&node)
     }
 
     /// Sets the newest format of proposals that this node can read. Call it before `Input::Start`.

@@ -20,8 +20,6 @@ pub enum Past {
     New,
     /// The node has belonged to a cluster, or will bootstrap one alone. Contains the cluster id if it is known.
     Member(Option<String>),
-    /// The node runs an older release that does not report its disk's state, and it has sent no cluster id.
-    Untold,
 }
 
 /// What this node knows about a peer.
@@ -78,8 +76,6 @@ pub enum Missing {
     /// The voter has not been heard from yet.
     Unasked,
     Away,
-    /// The voter runs an older release, which cannot report whether its disk is new.
-    Untold,
     /// The voter is connected, but with a different disk from the one that holds the vote.
     OtherDisk,
     /// The voter has led this cluster with a different history (`standalone::Rival`), and is now neither the leader nor running with an empty disk.
@@ -91,9 +87,6 @@ impl fmt::Display for Missing {
         f.write_str(match self {
             Missing::Unasked => "it has not responded yet",
             Missing::Away => "it is unreachable",
-            Missing::Untold => {
-                "it runs an older release that does not report whether its disk is new"
-            }
             Missing::OtherDisk => "it has a new disk and cannot vote until a leader is elected",
             Missing::Rival => "it is not the ensemble leader, and its disk is not empty",
         })
@@ -249,8 +242,7 @@ impl Situation<'_> {
         }
         let missing = self.others().filter_map(|node| {
             let reason = match self.answers.get(&node) {
-                Some(Answer::Said(Past::New)) => return None,
-                Some(Answer::Said(_)) => Missing::Untold,
+                Some(Answer::Said(_)) => return None,
                 Some(Answer::Away) => Missing::Away,
                 None => Missing::Unasked,
             };

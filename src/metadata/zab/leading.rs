@@ -105,7 +105,7 @@ impl Peer {
         }
     }
 
-    pub(crate) fn is_learner_up_to_date(&self, node: NodeId) -> bool {
+    pub fn is_learner_up_to_date(&self, node: NodeId) -> bool {
         self.learner(node).is_some_and(Learner::is_up_to_date)
     }
 

@@ -1,6 +1,6 @@
 //! The extensions with which a node asks whether a peer's process is still running, after another process has claimed that peer's node id.
 //!
-//! The peer connection answers them itself, so they never reach a `Peer` of this release. Earlier releases ignore them.
+//! The peer connection answers them itself, so they never reach a `Peer`.
 //!
 //! ```text
 //! CHALLENGE 4 | the other process's incarnation id u128 | its address, in UTF-8

@@ -96,12 +96,6 @@ pub enum Mutation {
     ProducerIdsNotSkipped,
     /// Every new leader skips the same number of producer ids.
     ProducerIdsSkippedEqually,
-    /// Only new clusters get a mark.
-    NoMark,
-    /// Each leader chooses a random mark for an upgraded cluster.
-    RandomMark,
-    /// Before it adds the mark, the leader checks only the releases of registered brokers.
-    MarkIgnoresVoters,
 }
 
 impl Mutation {

@@ -108,7 +108,7 @@ pub struct Peer {
     pub digests: Option<Digests>,
     /// The connected nodes that support protocol extensions.
     pub(crate) extension_peers: BTreeSet<NodeId>,
-    /// The newest format of proposals that this node and the connected nodes can read. Earlier releases announce none.
+    /// The newest format of proposals that this node and the connected nodes can read.
     pub(crate) formats: SmallMap<NodeId, u32>,
     /// The leader whose history differs from this node's, until `take_divergence` returns it.
     pub diverged_from: Option<NodeId>,
@@ -288,7 +288,7 @@ impl Peer {
         Hello {
             version: PROTOCOL_VERSION,
             cluster_id: self.cluster_id.clone(),
-            is_new: Some(self.would_bootstrap()),
+            is_new: self.would_bootstrap(),
             founding: None,
             node: self.id,
             directory: self.directory.unwrap_or_default(),

@@ -30,7 +30,7 @@ impl Peer {
             self.cluster_id = hello.cluster_id.clone();
         }
         self.answers.insert(hello.node, Answer::Said(past));
-        if self.rival == Some(hello.node) && hello.is_new == Some(true) {
+        if self.rival == Some(hello.node) && hello.is_new {
             // The rival's history is gone, so only this node's history remains.
             self.rival = None;
         }
@@ -65,7 +65,7 @@ impl Peer {
     /// An established leader belongs to a cluster, whatever it reported earlier.
     pub(crate) fn learn_of_cluster(&mut self, node: NodeId) {
         let answer = self.answers.get_mut(&node);
-        if let Some(answer @ Answer::Said(Past::New | Past::Untold)) = answer {
+        if let Some(answer @ Answer::Said(Past::New)) = answer {
             *answer = Answer::Said(Past::Member(None));
             self.reconsider();
         }

@@ -1,7 +1,7 @@
 //! The single-line text files: `acceptedEpoch`, `currentEpoch` and `rival`.
 //!
-//! A second line holds the CRC32C of the first, encoded as one space or tab per bit. Earlier releases accept only whitespace after the value,
-//! and must still be able to read these files after a rollback. Files that they wrote have no second line.
+//! A second line holds the CRC32C of the first, encoded as one space or tab per bit. Release 0.6 must be able to read these files after a
+//! rollback, and accepts only whitespace after the value. A file without the second line is valid.
 
 use crate::segment::crc_of;
 use dohle_base::types::NodeId;

@@ -5,7 +5,7 @@
 //!   | doubt's zxid u64 | last zxid u64 | each landmark's zxid u64 | zeroes | crc32c u32 at byte 508
 //! ```
 //!
-//! Numbers are little-endian. The file is one sector and is overwritten in place. Earlier releases ignore it.
+//! Numbers are little-endian. The file is one sector and is overwritten in place.
 //!
 //! Invariant: the file never claims more than is durable. It is written after the log is flushed and before the acknowledgement, and is
 //! lowered durably before the history is truncated. Commits do not wait for it to be flushed. It is therefore exact after a shutdown or

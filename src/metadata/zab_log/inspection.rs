@@ -101,7 +101,7 @@ pub fn inspect(storage: &dyn Storage, dir: &Path) -> Result<Inspection, ZabLogEr
     let rival = inspector.read_small(RIVAL, epoch_files::decode_rival)?;
     inspector.read_history()?;
     let is_extent_damaged = extent == Small::Damaged;
-    // The extent is stale if an earlier release has accepted an epoch without updating it. That release may also have truncated the log since.
+    // The extent is stale if it lacks the accepted epoch. The process that did not update it may also have truncated the log since.
     let is_stale =
         |extent: &Extent| matches!(current, Small::Intact(epoch) if epoch > extent.accepted_epoch);
     if let Small::Intact(extent) = extent {
@@ -375,7 +375,7 @@ impl Inspector<'_> {
 
     /// Returns the highest value that `currentEpoch` may have had.
     ///
-    /// Without an extent, a missing file beside a history counts as lost, although an earlier release may have stopped before it first wrote the file.
+    /// Without an extent, a missing file beside a history counts as lost, although the node may have stopped before it first wrote the file.
     /// Assuming epoch 0 would let a node that has lost the file vote for a candidate that lacks committed proposals.
     fn check_current_epoch(&mut self, current: Small<u32>, extent: Option<&Extent>) -> u32 {
         let recorded = extent.map(|extent| extent.current_epoch);

@@ -1,7 +1,7 @@
 //! The file `metadata.rescued`: a snapshot of the metadata outside the ZAB directory.
 //!
 //! A node that loses its metadata files while it runs saves its image there before it exits. `dohle standalone` recovers the metadata from the file,
-//! and also uses the file to make its own repair atomic. The file has the format of a snapshot. Earlier releases ignore it.
+//! and also uses the file to make its own repair atomic. The file has the format of a snapshot.
 
 use std::path::Path;
 

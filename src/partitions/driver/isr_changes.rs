@@ -4,7 +4,7 @@
 //! (`Replicas::next_review`). An idle, healthy partition has none.
 
 use std::collections::{BTreeMap, HashSet};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -57,7 +57,6 @@ pub struct IsrChanges {
     timers: Mutex<ReviewTimers>,
     broker_version: AtomicU64,
     longest_lease_ms: AtomicI64,
-    supports_quorum_acks: AtomicBool,
     /// Until when leaders request no quorum sets.
     quorum_suspended_until: AtomicU64,
     added: Notify,
@@ -111,7 +110,6 @@ impl IsrChanges {
             timers: Mutex::default(),
             broker_version: AtomicU64::new(0),
             longest_lease_ms: AtomicI64::new(0),
-            supports_quorum_acks: AtomicBool::new(true),
             quorum_suspended_until: AtomicU64::new(0),
             added: Notify::new(),
             counts: IsrCounts::default(),
@@ -164,12 +162,6 @@ impl IsrChanges {
 
     pub(crate) fn longest_lease_ms(&self) -> i64 {
         self.longest_lease_ms.load(Ordering::Relaxed)
-    }
-
-    /// Stores whether all brokers can read quorum sets, and returns the previous value.
-    pub(crate) fn replace_quorum_support(&self, is_supported: bool) -> bool {
-        self.supports_quorum_acks
-            .swap(is_supported, Ordering::Relaxed)
     }
 
     /// Makes leaders use plain ISR changes for a while, because a request for a quorum set would block them.

@@ -73,6 +73,7 @@ async fn change(replicas: &Replicas, batch: &[Arc<Partition>]) -> bool {
     let isr_changes = replicas.partitions.isr_changes();
     let results = match replicas.submit(command).await {
         Ok(Reply::AlterPartition(Ok(results))) => results,
+        // A controller of release 0.6 rejects quorum sets until every dedicated controller has connected to it.
         Ok(Reply::AlterPartition(Err(error))) if error.error == ErrorCode::UnsupportedVersion => {
             isr_changes.suspend_quorum_acks(&error.to_string());
             Vec::new()
@@ -81,10 +82,8 @@ async fn change(replicas: &Replicas, batch: &[Arc<Partition>]) -> bool {
             dohle_base::warn!(%error, "the controller rejected this broker's ISR changes");
             Vec::new()
         }
-        // An older controller treats `AlterQuorum` as an invalid config change.
         Ok(_) => {
-            isr_changes
-                .suspend_quorum_acks("the active controller runs an older release; upgrade it");
+            dohle_base::warn!("unexpected response type from the controller");
             Vec::new()
         }
         Err(error) => {

@@ -17,7 +17,7 @@ use dohle_tiered_logic::{TierHead, TierKey};
 
 /// The tagged field of a ListOffsets partition in which a leader sends its producer state to a follower that starts after the log start offset.
 pub const PRODUCERS_TAG: i32 = 25_712;
-/// The rest of that state, which Kafka's snapshot format omits. It has its own field, because earlier releases reject a longer snapshot.
+/// The rest of that state, which Kafka's snapshot format omits.
 pub const EARLIER_BATCHES_TAG: i32 = 25_790;
 
 /// The part of a tier that a replica does not have locally.

@@ -12,7 +12,7 @@ use crate::quota::Standing;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, Offset};
 
-/// The `partition_max_bytes` of a probe. A leader of release 0.4 treats it as 0, and may still return one batch per response.
+/// The `partition_max_bytes` of a probe.
 pub const PROBE_MAX_BYTES: i32 = -1;
 
 /// A replica that has been level stays with the in-sync fetcher for this long. A busy partition is behind again after each hand-over.

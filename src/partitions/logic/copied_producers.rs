@@ -48,7 +48,7 @@ pub struct StoredProducer {
 
 /// Whether copied producer state could conflict with a transaction, whose coordinator has `coordinator_epoch`.
 ///
-/// Produce applies `must_abort` only in this case, because a coordinator of release 0.1 issues no new id after an abort.
+/// Produce applies `must_abort` only in this case.
 pub fn conflicts_with_transaction(
     image: &MetadataImage,
     partition: &TopicPartition,

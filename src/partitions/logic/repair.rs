@@ -19,8 +19,7 @@ const LONGEST_RETRY_MS: i64 = 5_000;
 /// The maximum retry interval while every replica has responded and none has a copy.
 const LONGEST_HOPELESS_RETRY_MS: i64 = 30_000;
 
-/// An alert that a follower sends to its leader in place of its log start offset. A leader of an earlier release interprets these values to mean that
-/// the follower has no records for consumers.
+/// An alert that a follower sends to its leader in place of its log start offset. Release 0.6 expects it there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FollowerAlert {
     /// The follower asks to stay outside the ISR.

@@ -8,7 +8,7 @@
 //! | `Unproven` | `MaybeShort` | the leader has committed records that this replica should have, and lacks |
 //! | any | `Short` | the replica discards damaged records |
 //! | `MaybeShort`, `Short` | `Unproven` | the controller knows of the loss, or the loss does not matter (`is_settled_by`) |
-//! | `MaybeShort`, `Short` | `Trusted` | a controller of an earlier release has rejected the report, and the replica has caught up |
+//! | `MaybeShort`, `Short` | `Trusted` | the controller has rejected the report, and the replica has caught up |
 //! | `Unproven` | `Trusted` | the replica has caught up with a confirmed leader |
 //! | any | `Trusted` | the replica is elected regardless of its log. If it has lost records, it still resigns for a longer log |
 //!
@@ -28,7 +28,7 @@ use dohle_controller::{MetadataImage, PartitionState};
 /// A leader that has held unreplicated records (`acks=1`) for this long no longer resigns on suspicion alone, because resigning would lose those
 /// records.
 const ALONE_FOR_MS: i64 = 5_000;
-/// The maximum number of attempts to resign on suspicion, or to decline an election. A controller of an earlier release rejects all of them.
+/// The maximum number of attempts to resign on suspicion, or to decline an election.
 const ATTEMPTS: u8 = 20;
 
 /// Whether a replica's log is known to hold every record that the replica has acknowledged.
@@ -257,7 +257,7 @@ impl Trust {
         })
     }
 
-    /// Whether this follower must report its loss. It reports once per partition epoch, because a controller of an earlier release rejects every report.
+    /// Whether this follower must report its loss. It reports once per partition epoch, so that a rejected report is not repeated at once.
     pub fn is_report_due(&self, partition_epoch: i32) -> bool {
         self.confidence.is_loss()
             && !self.term.defers_report

@@ -72,7 +72,7 @@ pub fn check_import<'a>(
     ))
 }
 
-/// Failures are ignored: `keep_reported` retries, and a controller of an early release rejects the report.
+/// Failures are ignored, because `keep_reported` retries.
 pub(crate) async fn report(metadata: &MetadataHandle, config: &BrokerConfig) {
     let capacity = last_reported(config, &metadata.image());
     submit(metadata, NodeId(config.node_id), capacity).await;

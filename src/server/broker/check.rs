@@ -138,8 +138,8 @@ fn addresses(config: &BrokerConfig, found: &mut Findings) {
         .map(|client| ("listeners", client.host.clone(), client.port))
         .collect();
     // A malformed `http.listen` is rejected when the options are loaded.
-    if let Ok((host, port)) = host_and_port(&config.http_listen) {
-        all.push(("http.listen", host.to_owned(), port));
+    if let Ok(http) = host_and_port(&config.http_listen) {
+        all.push(("http.listen", http.host, http.port));
     }
     let registry = crate::registry_address(config);
     for (option, list) in [
@@ -148,7 +148,7 @@ fn addresses(config: &BrokerConfig, found: &mut Findings) {
     ] {
         for address in split_list(list) {
             match host_and_port(address) {
-                Ok((host, port)) => all.push((option, host.to_owned(), port)),
+                Ok(http) => all.push((option, http.host, http.port)),
                 Err(error) => found.add_bind_error(option, &format!("{address}: {error}")),
             }
         }

@@ -5,7 +5,7 @@ use std::io::{Error, ErrorKind};
 use tokio::net::TcpListener;
 
 use crate::{BrokerError, reason};
-use dohle_base::config::BrokerConfig;
+use dohle_base::config::{BrokerConfig, HostPort};
 use dohle_host::listen::{listen, resolve};
 
 const MAIN: &str = "http.listen";
@@ -16,20 +16,14 @@ pub(crate) fn split_list(addresses: &str) -> impl Iterator<Item = &str> {
     addresses.filter(|address| !address.is_empty())
 }
 
-pub(crate) fn host_and_port(address: &str) -> std::io::Result<(&str, u16)> {
-    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-    let port = port.parse().map_err(|_| {
-        Error::new(
-            ErrorKind::InvalidInput,
-            "the port is missing or is not a number",
-        )
-    })?;
-    Ok((host.trim_start_matches('[').trim_end_matches(']'), port))
+pub(crate) fn host_and_port(address: &str) -> std::io::Result<HostPort> {
+    let cause = "the port is missing or is not a number";
+    HostPort::split(address).ok_or_else(|| Error::new(ErrorKind::InvalidInput, cause))
 }
 
 async fn bind(address: &str) -> std::io::Result<TcpListener> {
-    let (host, port) = host_and_port(address)?;
-    listen(&resolve(host, port).await?, BACKLOG, |_| Ok(()))
+    let HostPort { host, port } = host_and_port(address)?;
+    listen(&resolve(&host, port).await?, BACKLOG, |_| Ok(()))
 }
 
 fn failed(key: &'static str, address: &str, reason: String) -> BrokerError {

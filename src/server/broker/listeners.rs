@@ -523,8 +523,8 @@ impl Listeners {
         }
     }
 
-    /// Warns about options that are ignored because their listener or mechanism name is not lowercase. An earlier release may have honored them, so a
-    /// certificate that was renewed through such an option is no longer presented.
+    /// Warns about options that are ignored because their listener or mechanism name is not lowercase. A
+    /// certificate that was renewed through such an option is not presented.
     fn warn_of_ignored(&mut self, config: &BrokerConfig) {
         let unheard: BTreeSet<String> = config.unheard_changes().map(str::to_owned).collect();
         for option in unheard.difference(&self.logged_ignored) {

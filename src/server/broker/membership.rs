@@ -1,6 +1,6 @@
 //! The queries behind `dohle voters` and `dohle brokers replace`, for the facts and the actions that Kafka's APIs lack.
 //!
-//! The queries are tagged fields of DescribeCluster, as JSON, so their types must stay readable by the previous release. Any broker serves them.
+//! The queries are tagged fields of DescribeCluster, as JSON, so their types must stay compatible during a rolling upgrade. Any broker serves them.
 //! They decide nothing: the commands choose the steps, and the controller checks each change.
 
 mod handlers;
@@ -9,6 +9,7 @@ mod report;
 use std::fmt;
 use std::str::FromStr;
 
+use dohle_base::config::HostPort;
 use serde::{Deserialize, Serialize};
 
 use dohle_node::peer_requests::PeerRequest;
@@ -168,11 +169,8 @@ impl PeerAddress {
 
     /// Like `from_str`, but also accepts a wildcard host.
     fn of_listener(text: &str) -> Option<Self> {
-        let (host, port) = text.rsplit_once(':')?;
-        Some(Self {
-            host: host.trim_matches(['[', ']']).to_owned(),
-            port: port.parse().ok().filter(|port| *port != 0)?,
-        })
+        let HostPort { host, port } = HostPort::split(text)?;
+        (port != 0).then_some(Self { host, port })
     }
 }
 
@@ -187,11 +185,7 @@ impl FromStr for PeerAddress {
 
 impl fmt::Display for PeerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { host, port } = self;
-        match host.contains(':') {
-            true => write!(f, "[{host}]:{port}"),
-            false => write!(f, "{host}:{port}"),
-        }
+        write!(f, "{}", HostPort::new(&self.host, self.port))
     }
 }
 

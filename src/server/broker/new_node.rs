@@ -57,7 +57,9 @@ pub fn check_directory(config: &BrokerConfig, file: &Path) -> Result<(), NewNode
 /// Fails if a member of a cluster would bootstrap alone.
 pub fn check_voters(config: &BrokerConfig) -> Result<(), NewNodeError> {
     match sign_of_cluster(config) {
-        Some(sign) if !has_cluster(config) => Err(NewNodeError::MissingVoters(sign, config.node_id)),
+        Some(sign) if !has_cluster(config) => {
+            Err(NewNodeError::MissingVoters(sign, config.node_id))
+        }
         _ => Ok(()),
     }
 }

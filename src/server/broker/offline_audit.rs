@@ -1,7 +1,7 @@
 //! Records `dohle restore`, `dohle import`, `dohle standalone` and `dohle log adopt` in the audit log.
 //!
 //! These commands run while the node is stopped, when the audit topic cannot be written. They leave a note next to the metadata, and the node's next start
-//! turns the note into events. The note has lines of the form `NAME=VALUE`, and an empty line between commands. Earlier releases ignore it.
+//! turns the note into events. The note has lines of the form `NAME=VALUE`, and an empty line between commands.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

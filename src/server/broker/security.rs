@@ -21,7 +21,7 @@ use dohle_host::wall_clock;
 use dohle_log::ZAB_DIR;
 use dohle_metadata_driver::peers::broker_connection::OwnKeys;
 use dohle_metadata_driver::zab_link::tls::{self as ensemble_tls, Tls};
-use dohle_metadata_driver::zab_peer::{MetadataHandle, SubmitError};
+use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_net::http_access::remember_users;
 use dohle_net::listener_security::{self, ListenerSecurity, ListenerSecurityError, Secured};
 use dohle_net::oauth_keys::Authority;
@@ -32,8 +32,6 @@ use dohle_security::certificate::{self, CaExpiry};
 use dohle_security::first_users;
 use dohle_tls::client_stores;
 
-/// How often to check whether all nodes have been upgraded.
-const RELEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check for changed keys and certificates.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum interval between refreshes of token signing keys.
@@ -170,38 +168,12 @@ pub(crate) async fn begin(
         key: ServerKeyRecord { key: random(32)? },
         users: users.collect(),
     }));
-    if let Some(older) = metadata.image().too_old_for(&command) {
-        dohle_base::info!(
-            node = older.0,
-            "the cluster's internal authentication key will be created once the older node is upgraded or unregistered"
-        );
-        let later = begin_later(metadata.clone(), command);
-        tokio::spawn(metadata.supervisor().until_done("cluster-key", later));
-        return Ok(());
-    }
     match metadata.submit(command).await {
         Ok(Reply::Security(SecurityReply::Begin)) => Ok(()),
         Ok(_) => Err(SecurityError::Begin(
             "unexpected response type from the controller".to_owned(),
         )),
         Err(error) => Err(SecurityError::Begin(error.to_string())),
-    }
-}
-
-/// Creates the key of an upgraded cluster once all nodes support it. Every node tries, and the first one succeeds.
-async fn begin_later(metadata: MetadataHandle, command: Command) {
-    while metadata.image().security().server_key().is_none() {
-        tokio::time::sleep(RELEASE_CHECK_INTERVAL).await;
-        if metadata.image().too_old_for(&command).is_some() {
-            continue;
-        }
-        match metadata.submit(command.clone()).await {
-            Err(SubmitError::Closed) => return,
-            Err(error) => {
-                dohle_base::warn!(%error, "cannot create the cluster's internal authentication key; retrying")
-            }
-            Ok(_) => {}
-        }
     }
 }
 

@@ -16,9 +16,7 @@ use crate::listeners::ClientListeners;
 use crate::live_config::LiveConfig;
 use crate::metadata_repair;
 use crate::registration::{self, Directories};
-use crate::{
-    BoundListener, BrokerError, capacity, certificate_names, security, supervisor, vetting,
-};
+use crate::{BoundListener, BrokerError, capacity, migrate, security, supervisor, vetting};
 use dohle_base::config::broker::absolute;
 use dohle_base::config::{BrokerConfig, ReplicaSelector};
 use dohle_base::disk::storage::{RealStorage, Storage};
@@ -158,7 +156,7 @@ pub(crate) async fn start_node(
     node.partitions.put_strays_aside(wall_clock());
     security::begin(&node.metadata, config).await?;
     let image = node.metadata();
-    certificate_names::warn(image.security(), config);
+    migrate::warn_of_certificate_names(image.security(), config);
     node.metrics.register_collector(Arc::new(NodeCollector {
         node: Arc::downgrade(&node),
     }));

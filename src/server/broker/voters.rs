@@ -136,7 +136,7 @@ pub(crate) fn hello(config: &BrokerConfig) -> Hello {
     Hello {
         version: PROTOCOL_VERSION,
         cluster_id: None,
-        is_new: None,
+        is_new: false,
         founding: None,
         node: NodeId(config.node_id),
         directory: Uuid::nil(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use dohle_base::config::BrokerConfig;
+use dohle_base::config::{BrokerConfig, HostPort};
 use dohle_base::logging::LogLevels;
 use dohle_broker::Broker;
 use dohle_node::monitoring::readiness::Readiness;
@@ -151,11 +151,7 @@ impl Node {
         }
         if let Some(broker) = started? {
             self.address = broker.listeners.first().map(|listener| {
-                let (host, port) = (&listener.advertised.host, listener.advertised.port);
-                match host.contains(':') {
-                    true => format!("[{host}]:{port}"),
-                    false => format!("{host}:{port}"),
-                }
+                HostPort::new(&listener.advertised.host, listener.advertised.port).to_string()
             });
             self.control
                 .add_runtime(&broker.node.metadata.runtime, self.id());

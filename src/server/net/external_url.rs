@@ -12,7 +12,7 @@ use crate::http_access::Access;
 use dohle_security::oidc::is_safe_origin;
 
 /// The first segments of the HTTP port's routes. A base path that starts with one would hide the route.
-/// `tables` and `iceberg` are absent, because earlier releases accept them as base paths. See `is_table_route`.
+/// `tables` and `iceberg` are absent, because they are valid base paths. See `is_table_route`.
 const ROUTES: &str = "access balance brokers bucket clients compatibility config console contexts ensemble explain groups health links loggers logs memory \
                       metrics mode overview rates retention schemas subjects topics traffic v1";
 

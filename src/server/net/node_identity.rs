@@ -8,7 +8,7 @@ use std::path::{Component, Path, PathBuf};
 use dohle_base::cold::CollectMap;
 use dohle_base::config::{BrokerConfig, Origin};
 
-/// The request that returns a node's [`Identity`] in the field `identity`. Earlier releases omit the field.
+/// The request that returns a node's [`Identity`] in the field `identity`.
 pub const PATH: &str = "/health/ready?identity";
 
 const OPTIONS: [&str; 5] = [

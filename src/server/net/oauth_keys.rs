@@ -301,7 +301,7 @@ impl Authority {
             Source::File(path, read) => {
                 // Record the contents before they are parsed, so that a write during the read counts as a change.
                 *read.lock() = Some(contents(path));
-                let text = dohle_base::config::read_text(path);
+                let text = dohle_base::text::read(path);
                 if text
                     .as_ref()
                     .is_err_and(|error| error.kind() == ErrorKind::NotFound)

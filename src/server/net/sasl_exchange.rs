@@ -1,5 +1,4 @@
-//! One SASL exchange with any mechanism. It adds GSSAPI to the mechanisms of `dohle_security::sasl`, whose enum is part of the released API and
-//! cannot get new variants.
+//! One SASL exchange with any mechanism. It adds GSSAPI to the mechanisms of `dohle_security::sasl`.
 
 use crate::kerberos::{self, Kerberos};
 use dohle_security::kerberos::{Acceptor, Failure, MECHANISM as GSSAPI};

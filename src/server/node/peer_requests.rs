@@ -28,7 +28,7 @@ type TaggedFields = BTreeMap<i32, Bytes>;
 /// The names of the requests that have their own tag.
 type OwnTags = BTreeMap<i32, &'static str>;
 
-/// The serialized forms of a request and its response must remain readable by the previous release.
+/// The serialized forms of a request and its response must stay compatible during a rolling upgrade.
 pub trait PeerRequest: Serialize + DeserializeOwned + 'static {
     /// Unique among all requests, and the same in every release. A query is identified by its tag instead.
     const NAME: &'static str;

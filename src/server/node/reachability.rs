@@ -23,7 +23,7 @@ use dohle_protocol::messages::DescribeClusterRequest;
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Generous, because a slow broker is not an unreachable one. A wrong address usually fails within a second.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a failed command delays the next. A controller of an earlier release rejects every hand-over.
+/// How long a failed command delays the next.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Never returns. `brokers_changed` is notified when a registration changes.

@@ -182,7 +182,7 @@ fn find_candidates(
     by_leader
 }
 
-/// Skips the strays about which the leader is not certain. A leader of release 0.5 does not know the request.
+/// Skips the strays about which the leader is not certain.
 async fn compare(node: &Node, leader: NodeId, candidates: &[Candidate]) {
     let ends = candidates.iter().map(|candidate| StrayEnd {
         topic: candidate.stray.topic_id.unwrap_or_default().0.into_bytes(),

@@ -1,6 +1,6 @@
 //! The traffic of the whole cluster, collected from all brokers and cached briefly.
 //!
-//! A broker that is down, does not respond in time or runs an earlier release is reported as missing. Its traffic never counts as 0.
+//! A broker that is down or does not respond in time is reported as missing. Its traffic never counts as 0.
 
 mod cache;
 mod collect;

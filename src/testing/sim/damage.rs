@@ -228,7 +228,7 @@ impl World {
 
     /// Inspects and repairs a node's files before it starts. Sometimes a power failure interrupts the first attempt.
     pub(crate) fn repair(&mut self, node: NodeId) -> Result<(), Violation> {
-        if !self.servers[&node].has_checks || self.mutation == Mutation::DamageRefused {
+        if self.mutation == Mutation::DamageRefused {
             return Ok(());
         }
         let dir = Path::new(DIR);
@@ -245,7 +245,7 @@ impl World {
                 disk.remove_file(&extent).expect("it exists");
             }
         }
-        // An earlier release keeps no extent, and may have stopped in its first synchronization, after the history but before `currentEpoch`.
+        // A node without an extent may have stopped in its first synchronization, after the history but before `currentEpoch`.
         // Those files equal the files of a node that has lost `currentEpoch`, so the node must report that file, and only that file.
         let current_epoch = dir.join("currentEpoch");
         let is_ambiguous = !disk.exists(&dir.join("extent")) && !disk.exists(&current_epoch);
@@ -265,9 +265,6 @@ impl World {
         self.note(|| format!("{node} finds {findings:?}, {suspected_loss:x?}"));
         let is_expected =
             is_ambiguous && matches!(&findings[..], [only] if only.path == current_epoch);
-        if is_expected {
-            count("upgrades without currentEpoch", 1);
-        }
         if inspection.is_promise_lost && self.mutation == Mutation::ExtentUnchecked {
             // A node that has lost its accepted epoch gets a new directory id. That is not the bug that this mutation tests, so end the run.
             self.settled = true;

@@ -10,7 +10,6 @@ use crate::world::World;
 use dohle_base::types::NodeId;
 use dohle_controller::command::RegisterBroker;
 use dohle_controller::lease::longest_ms;
-use dohle_controller::releases::NEWEST;
 use dohle_controller::testing::registration;
 use dohle_controller::{Command, MetadataImage};
 use dohle_member::leader_requests::LeaderRequest;
@@ -34,7 +33,6 @@ impl World {
             let command = Command::RegisterBroker(RegisterBroker {
                 incarnation: running.identity.hello.incarnation,
                 cluster_id: cluster_id.to_owned(),
-                reads: server.has_checks.then_some(NEWEST),
                 lease_ms: Some(lease_ms),
                 ..registration(node.0, None)
             });

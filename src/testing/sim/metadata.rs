@@ -1,7 +1,6 @@
-//! Faults that involve both the controller and the ensemble: `restores` and `upgrades`.
+//! Faults that involve both the controller and the ensemble.
 
 mod restores;
-mod upgrades;
 
 use crate::chance::Chance;
 use crate::plan::{Fault, InitialCluster, Plan};

@@ -17,7 +17,7 @@ use dohle_base::types::{NodeId, TimestampMs, Zxid};
 use dohle_controller::ConfigSchema;
 use dohle_controller::placement::BrokerWeights;
 use dohle_controller::testing::TwoKeys;
-use dohle_member::{Checks, Host, Identity, Member, Now, Stored, Targets};
+use dohle_member::{Host, Identity, Member, Now, Stored, Targets};
 use dohle_zab::{Hello, Peer, Persist, Snapshot, Voter};
 use dohle_zab_log::{Opened, SnapshotWriter, ZabLog};
 
@@ -43,8 +43,6 @@ pub(crate) struct Server {
     pub(crate) away_until: u64,
     /// The node never starts again.
     pub(crate) is_retired: bool,
-    /// Whether the node verifies its files and its history, as the current release does. If false, it models an earlier release.
-    pub(crate) has_checks: bool,
     /// The number of starts.
     pub(crate) life: u64,
     pub(crate) running: Option<Running>,
@@ -133,7 +131,6 @@ impl Server {
             shelf: Vec::new(),
             away_until: 0,
             is_retired: false,
-            has_checks: true,
             life: 0,
             running: None,
             paused_until: 0,
@@ -174,17 +171,11 @@ impl Server {
             snapshot,
         } = opened.map_err(|error| error.to_string())?;
         log.preallocate(PREALLOCATED_BYTES);
-        let checks = match self.has_checks {
-            true => Some(Checks {
-                suspected_loss: log.track_extent(&recovered).map_err(|e| e.to_string())?,
-                earlier_digests: log.take_earlier_digests(),
-            }),
-            false => None,
-        };
         let stored = Stored {
+            suspected_loss: log.track_extent(&recovered).map_err(|e| e.to_string())?,
+            earlier_digests: log.take_earlier_digests(),
             recovered,
             snapshot,
-            checks,
         };
         Ok((log, stored))
     }

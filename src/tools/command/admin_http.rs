@@ -185,7 +185,7 @@ pub fn successful(config: &BrokerConfig, response: HttpResponse) -> Result<Strin
             response.body.trim()
         )),
         response if response.body.trim().is_empty() => Err(format!(
-            "{}: HTTP status {}: the node may still be starting, or may be running an earlier release",
+            "{}: HTTP status {}: the node may still be starting",
             config.http_listen, response.status
         )),
         response => Err(response.body.trim().to_owned()),

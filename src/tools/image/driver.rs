@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use dohle_base::config;
+use dohle_base::{config, text};
 use dohle_command::terminal::{eprint_text, print_warning};
 use rustix::fs::{Access, access};
 
@@ -86,9 +86,7 @@ impl Container for Host<'_> {
     }
 
     fn read(&self, path: &str) -> Option<String> {
-        // A properties file may be in ISO-8859-1.
-        let lossy = || Some(String::from_utf8_lossy(&fs::read(path).ok()?).into_owned());
-        config::read_text(path).ok().or_else(lossy)
+        Some(text::decode_lossy(&fs::read(path).ok()?))
     }
 
     fn entries(&self, dir: &str) -> Vec<String> {

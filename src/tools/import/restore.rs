@@ -478,7 +478,7 @@ fn remaining_records(
         Record::Config(record) if record.resource_type == ConfigResourceType::Topic => {
             image.topic(&record.resource_name).is_some()
         }
-        // The backups of earlier releases include such records.
+        // A backup may include such records.
         _ => !dohle_controller::restore::is_transient(record),
     });
     for TopicPlan { topic, .. } in &plan.topics {

@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use dohle_base::config;
+use dohle_base::units::duration_ms;
 use dohle_client::log_position::Moment;
 use dohle_client::{Client, Range, each_record};
 use dohle_command::consumer::{Consumer, Dialect, Subscription};
@@ -18,7 +19,6 @@ use regex::Regex;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::flags::{Arity, ToolArgs};
-use super::reset_offsets::duration_ms;
 use super::{Properties, ToolExit, client, print_plain_error, properties, run_async};
 
 pub const FLAGS: &[(&str, Arity)] = &[

@@ -1,18 +1,24 @@
 //! Reads the JSON files in which Kafka's tools accept lists of partitions.
 
 use std::collections::{BTreeSet, HashSet};
+use std::io::ErrorKind;
 
 use dohle_base::types::TopicPartition;
 use serde_json::Value;
 
 use super::ToolExit;
 
+/// Uses the Java client's wording, and adds the cause if the file is not text.
+pub fn read_text(path: &str) -> Result<String, ToolExit> {
+    dohle_base::text::read(path).map_err(|error| match error.kind() {
+        ErrorKind::InvalidData => ToolExit::failed(format!("Unable to read file {path}: {error}")),
+        _ => ToolExit::failed(format!("Unable to read file {path}")),
+    })
+}
+
 /// Returns `None` if the file is not valid JSON.
 pub fn read(path: &str) -> Result<Option<Value>, ToolExit> {
-    let text = dohle_base::config::read_text(path);
-    // Use the Java client's wording.
-    let text = text.map_err(|_| ToolExit::failed(format!("Unable to read file {path}")))?;
-    Ok(serde_json::from_str(&text).ok())
+    Ok(serde_json::from_str(&read_text(path)?).ok())
 }
 
 /// Checks the file's optional version field. Only version 1 exists.

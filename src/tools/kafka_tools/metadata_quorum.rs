@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use dohle_base::config;
+use dohle_base::config::{self, HostPort};
 use dohle_base::types::TopicId;
 use dohle_client::{Client, Refusal, To};
 use dohle_command::terminal::{print_text, println_line};
@@ -186,10 +186,7 @@ fn status(cluster: &str, state: &PartitionData, nodes: &[Node]) -> String {
 }
 
 fn endpoint(name: &str, host: &str, port: u16) -> String {
-    match host.contains(':') {
-        true => format!("{name}://[{host}]:{port}"),
-        false => format!("{name}://{host}:{port}"),
-    }
+    format!("{name}://{}", HostPort::new(host, port))
 }
 
 fn replicas(replicas: &[ReplicaState], nodes: &[Node]) -> String {
@@ -280,19 +277,15 @@ fn listeners<'a>(
         let mut all = all.iter().flat_map(|list| list.split(','));
         let found = all.find_map(|listener| {
             let (known, address) = listener.trim().split_once("://")?;
-            let (host, port) = address.rsplit_once(':')?;
-            let host = host.trim_matches(['[', ']']);
-            let host = if host.is_empty() { "localhost" } else { host };
-            known
-                .eq_ignore_ascii_case(name)
-                .then_some((host, port.parse().ok()?))
+            HostPort::split(address).filter(|_| known.eq_ignore_ascii_case(name))
         });
         let missing = || {
             ToolExit::failed(format!(
                 "Cannot find information about controller listener name: {name}"
             ))
         };
-        let (host, port) = found.ok_or_else(missing)?;
+        let HostPort { host, port } = found.ok_or_else(missing)?;
+        let host = if host.is_empty() { "localhost" } else { &host };
         let listener = VoterListener {
             name: StrBytes::from_string(name.to_uppercase()),
             host: StrBytes::from_string(host.to_owned()),

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
+use dohle_base::units::duration_ms;
 use dohle_client::Client;
 use dohle_client::log_position::{self, Moment};
 use dohle_client::offset_reset::{Offsets, Target, indexes_by_topic, plan_topic};
 use dohle_command::terminal::{print_text, println_line};
-use jiff::{SignedDuration, Span, Timestamp};
+use jiff::Timestamp;
 
 use super::consumer_groups::width;
 use super::flags::ToolArgs;
@@ -47,14 +48,6 @@ pub fn named(topics: &[String]) -> Result<BTreeMap<String, Vec<i32>>, ToolExit> 
     Ok(named
         .map(|(topic, partitions)| (topic, partitions.into_iter().flatten().collect()))
         .collect_map())
-}
-
-/// Parses a duration such as `P1DT2H`. As in Java, a day has 24 hours.
-pub fn duration_ms(text: &str) -> Option<i64> {
-    let span: Span = text.parse().ok()?;
-    let days = SignedDuration::from_hours(24 * i64::from(span.get_days()));
-    let rest = SignedDuration::try_from(span.days(0)).ok()?;
-    i64::try_from((days + rest).as_millis()).ok()
 }
 
 /// The mutually exclusive options that select the new offsets.
@@ -209,8 +202,7 @@ fn cell(text: &str) -> String {
 
 /// Reads a file written by `--export`. The group column is optional if there is only one group.
 fn read_plan(file: &str, groups: &[String]) -> Result<BTreeMap<String, Offsets>, ToolExit> {
-    let text = dohle_base::config::read_text(file);
-    let text = text.map_err(|_| ToolExit::failed(format!("Unable to read file {file}")))?;
+    let text = super::json_file::read_text(file)?;
     let mut plan: BTreeMap<String, Offsets> = BTreeMap::new();
     for line in text
         .split(['\n', '\r'])

@@ -1,24 +1,10 @@
 //! Prints tables like Kafka's tools, with each column padded to its widest cell.
 
-use dohle_command::terminal::output::padded;
+use dohle_command::terminal::output::{aligned, padded};
 
 pub fn tabs(head: &[&str], rows: &[Vec<String>]) -> String {
-    let head: Vec<String> = head.iter().map(|name| (*name).to_owned()).collect();
-    let lines = std::iter::once(&head).chain(rows);
-    let mut widths = vec![0; head.len()];
-    for line in lines.clone() {
-        for (width, cell) in widths.iter_mut().zip(line) {
-            *width = cell.chars().count().max(*width);
-        }
-    }
-    let line = |line: &Vec<String>| {
-        let cells = line.iter().zip(&widths);
-        let cells: String = cells
-            .map(|(cell, width)| padded(cell, *width) + "\t")
-            .collect();
-        cells + "\n"
-    };
-    lines.map(line).collect()
+    let head = head.iter().map(|name| (*name).to_owned()).collect();
+    aligned(&[&[head], rows].concat(), "\t").join("\n") + "\n"
 }
 
 /// Space-separated columns, each with a name and a minimum width. A column of width 0 is not padded.

@@ -143,7 +143,7 @@ impl History {
     fn ensure_cluster(&mut self, cluster: &str, config: &BrokerConfig) {
         let image = &self.draft.image;
         let is_unnamed = image.cluster_id().is_empty();
-        // After losing the metadata, earlier releases bootstrapped a new, empty cluster. Discard the history of such a cluster.
+        // A node may have bootstrapped a new, empty cluster after losing its metadata. Discard the history of such a cluster.
         let is_accidental =
             !is_unnamed && image.cluster_id() != cluster && image.topic_count() == 0;
         if is_accidental || is_unnamed && is_blank(image) {

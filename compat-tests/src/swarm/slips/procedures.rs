@@ -474,13 +474,10 @@ const PROCEDURES: &[Procedure] = &[
         has_start_slips: true,
         ..THREE_NODES
     },
-    // The older release does not know the option.
     Procedure {
         name: "roll-back",
         manual: ("upgrading.md", &["Rollback"]),
-        options: "log.deletion.grace.ms=86400000",
         steps: &[
-            on(1, InTurn(&[Edit("log.deletion.grace.ms=")], None)),
             on(1, InTurn(&[Install(Release::Older), CHECK_FILE], None)),
             on(1, Roll("")),
         ],

@@ -10,8 +10,7 @@ use rand::{SeedableRng as _, rngs::StdRng};
 use rustix::process::Signal;
 
 use super::procedures::{
-    ADVERTISE_MOVED_LISTENER, Act, MOVE_LISTENER, Procedure, Release, STORE_LISTENERS,
-    TIERED_ON_SHARE, on,
+    ADVERTISE_MOVED_LISTENER, Act, MOVE_LISTENER, Procedure, STORE_LISTENERS, TIERED_ON_SHARE, on,
 };
 use super::trial::{NO_LISTENERS, TEST_OPTIONS, Trial, lines, standard_lines};
 use crate::ensemble::Nodes as _;
@@ -97,12 +96,9 @@ impl WrongStart {
             // Without replicas, only the journal is protected.
             return vec![Self::MissingJournal];
         }
-        if procedure.release == Release::Older {
-            // The other nodes have no guards, so only those of the starting node apply.
-            return RETENTION_LINES.map(Self::MissingLine).into();
-        }
         // A voter, and a broker without a vote.
-        let originals = [1, 4].into_iter().filter(|other| *other != node);
+        let originals = [1, 4].into_iter();
+        let originals = originals.filter(|other| *other != node && *other <= procedure.nodes);
         let copies = originals.flat_map(|other| COPIES.map(|copied| Self::Copy(copied, other)));
         let mut all: Vec<_> = copies.collect();
         let file = standard_lines(node).chain(lines(procedure.options));
@@ -146,9 +142,7 @@ impl WrongStart {
 
     /// Whether the node has no replicas before its start, and must not get any.
     pub fn must_stay_empty(self, procedure: &Procedure) -> bool {
-        // The controller of an older release fills every new broker.
-        let is_new =
-            !procedure.has_run(procedure.steps[0].machine) && procedure.release == Release::Current;
+        let is_new = !procedure.has_run(procedure.steps[0].machine);
         match self {
             Self::MissingLine("process.roles") => true,
             Self::MissingLine(name) => is_new && is_needed(name),

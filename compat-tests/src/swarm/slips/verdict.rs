@@ -18,7 +18,6 @@ use kafka_protocol::messages::incremental_alter_configs_request::{
 use rand::{SeedableRng as _, rngs::StdRng};
 use serde_json::Value;
 
-use super::machines::older_binary;
 use super::procedures::{Act, Promise, on};
 use super::scenario::Slip;
 use super::trial::Trial;
@@ -358,9 +357,7 @@ impl Trial<'_> {
                     .into_iter()
                     .any(|entry| entry.file_name().to_string_lossy().ends_with("-stray"))
             });
-            // An older release reports no strays.
-            let is_older = older_binary().is_ok_and(|older| older == self.binaries[&node]);
-            if has_strays && serves(node) && !is_older {
+            if has_strays && serves(node) {
                 effects.push(Effect::new(
                     format!("node {node} keeps stray logs"),
                     &["stray"],

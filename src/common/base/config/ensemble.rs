@@ -53,6 +53,19 @@ pub struct HostPort {
 }
 
 impl HostPort {
+    /// The host may be in brackets.
+    pub fn new(host: &str, port: u16) -> Self {
+        let host = host.trim_matches(['[', ']']).to_owned();
+        Self { host, port }
+    }
+
+    /// Splits at the last colon. As in Kafka's `listeners`, the brackets around an IPv6 address are optional.
+    pub fn split(text: &str) -> Option<Self> {
+        let (host, port) = text.rsplit_once(':')?;
+        Some(Self::new(host, port.parse().ok()?))
+    }
+
+    /// Like `split`, but requires the brackets.
     fn of(text: &str) -> Option<Self> {
         let (host, port) = trim(text).rsplit_once(':')?;
         let host = match host.strip_prefix('[') {
@@ -60,10 +73,7 @@ impl HostPort {
             None if host.contains(':') => return None,
             None => host,
         };
-        Some(Self {
-            host: host.to_owned(),
-            port: port.parse().ok()?,
-        })
+        Some(Self::new(host, port.parse().ok()?))
     }
 }
 

@@ -212,10 +212,11 @@ fn words(config: &GroupConfig) -> Result<(), InvalidConfig> {
         ));
     }
     let reset = config.share_auto_offset_reset.as_str();
+    // Kafka rejects a negative duration, and forms such as `1h`.
     let is_known = matches!(reset, "earliest" | "latest")
-        || reset
-            .strip_prefix("by_duration:")
-            .is_some_and(|text| duration_ms(text).is_some());
+        || reset.strip_prefix("by_duration:").is_some_and(|text| {
+            text.starts_with(['P', 'p']) && crate::units::duration_ms(text).is_some()
+        });
     if !is_known {
         return Err(InvalidConfig::value(
             "share.auto.offset.reset",
@@ -241,42 +242,6 @@ fn words(config: &GroupConfig) -> Result<(), InvalidConfig> {
     Ok(())
 }
 
-/// Parses a non-negative ISO 8601 duration of days, hours, minutes and seconds into milliseconds.
-pub fn duration_ms(text: &str) -> Option<i64> {
-    let text = text.to_ascii_uppercase();
-    let rest = text.strip_prefix('P')?;
-    let (days, time) = match rest.split_once('T') {
-        Some((days, time)) => (days, Some(time)),
-        None => (rest, None),
-    };
-    let days = seconds(days, &[('D', 86_400.0)])?;
-    let time = match time {
-        None => None,
-        Some(time) => Some(seconds(time, &[('H', 3_600.0), ('M', 60.0), ('S', 1.0)])??),
-    };
-    if days.is_none() && time.is_none() {
-        return None;
-    }
-    Some(((days.unwrap_or(0.0) + time.unwrap_or(0.0)) * 1_000.0) as i64)
-}
-
-/// Sums numbers with units, which must appear in the order of `units`. Returns `Some(None)` if there is no number.
-fn seconds(text: &str, units: &[(char, f64)]) -> Option<Option<f64>> {
-    let mut units = units.iter();
-    let mut sum = None;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let at = rest.find(|c: char| c.is_ascii_alphabetic())?;
-        let (number, behind) = rest.split_at(at);
-        let unit = behind.chars().next()?;
-        let number = number.parse::<f64>().ok().filter(|n| *n >= 0.0)?;
-        let (_, each) = units.find(|(known, _)| *known == unit)?;
-        sum = Some(sum.unwrap_or(0.0) + number * each);
-        rest = behind.get(1..)?;
-    }
-    Some(sum)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -296,6 +261,16 @@ mod tests {
             (
                 "share.auto.offset.reset",
                 "by_duration:PT",
+                "share.auto.offset.reset",
+            ),
+            (
+                "share.auto.offset.reset",
+                "by_duration:-PT1S",
+                "share.auto.offset.reset",
+            ),
+            (
+                "share.auto.offset.reset",
+                "by_duration:1h",
                 "share.auto.offset.reset",
             ),
             ("no.such", "1", "Unknown group config name: no.such"),

@@ -2,8 +2,10 @@
 //!
 //! Unlike a file, the environment also has the variables of clients and scripts, so any other unknown variable is only reported.
 
+use strsim::levenshtein;
+
 use super::environment::option_of;
-use super::load::{ConfigError, distance};
+use super::load::ConfigError;
 use super::value::items;
 use super::{BrokerConfig, ClientAuth, Origin, PAGES, SecurityProtocol};
 
@@ -151,11 +153,11 @@ fn resembled_option(name: &str) -> Option<&'static str> {
             .strip_suffix(".file")
             .filter(|_| is_secret)
             .unwrap_or(name);
-        distance(option, name) <= max_typo_distance(option)
+        levenshtein(option, name) <= max_typo_distance(option)
             || option.strip_suffix(".name") == Some(name)
     };
     let near = RESTRICTING.split_whitespace().filter(is_near);
-    near.min_by_key(|option| distance(option, name))
+    near.min_by_key(|option| levenshtein(option, name))
 }
 
 fn may_restrict_access(name: &str, value: &str, config: &BrokerConfig) -> bool {

@@ -23,11 +23,7 @@ impl Listener {
 impl std::fmt::Display for Listener {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Listener { name, host, port } = self;
-        if host.contains(':') {
-            write!(f, "{name}://[{host}]:{port}")
-        } else {
-            write!(f, "{name}://{host}:{port}")
-        }
+        write!(f, "{name}://{}", HostPort::new(host, *port))
     }
 }
 
@@ -44,13 +40,9 @@ impl OptionValue for Vec<Listener> {
                 Err(_) => malformed(),
             };
             let (name, address) = item.split_once("://").ok_or_else(nameless)?;
-            let (host, port) = address.rsplit_once(':').ok_or_else(malformed)?;
-            let host = host.trim_start_matches('[').trim_end_matches(']');
-            let listener = Listener {
-                name: name.to_ascii_uppercase(),
-                host: host.to_owned(),
-                port: port.parse().map_err(|_| malformed())?,
-            };
+            let HostPort { host, port } = HostPort::split(address).ok_or_else(malformed)?;
+            let name = name.to_ascii_uppercase();
+            let listener = Listener { name, host, port };
             if listeners.iter().any(|known| known.name == listener.name) {
                 let name = listener.name;
                 return Err(Refusal::Text(format!(

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::broker::{refused_change, spec};
-use super::ensemble::malformed;
+use super::ensemble::{HostPort, malformed};
 use super::kafka_only::{self, WithoutEffect};
 use super::options::{InvalidConfig, UpdateMode};
 use super::security::{MAX_CONNECTIONS, MAX_CREATION_RATE, PAGES, own_option};
@@ -48,9 +48,8 @@ pub(super) fn faults(config: &BrokerConfig) -> Vec<Fault> {
         }
     }
     let pages = config.http_listen.as_str();
-    let port = pages.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
     if !pages.is_empty()
-        && !matches!(port, Some(Ok(_)))
+        && HostPort::split(pages).is_none()
         && let Refusal::Text(message) = malformed(pages, "host:port")
     {
         faults.push(("http.listen", message));

@@ -10,7 +10,6 @@ use super::kafka_only::{self, WithoutEffect};
 use super::options::InvalidConfig;
 use super::settings::{Setting, Settings};
 use super::stray_secrets;
-use super::text::{self, Unmarked};
 use super::toml_file::{self, TomlError};
 use super::value::items;
 use super::{
@@ -247,13 +246,12 @@ enum Format {
 
 impl Format {
     /// Detects the format by the file extension, or else by the contents: `log.dirs=/data` is not TOML, and properties keys are never quoted.
-    fn of(path: &Path, bytes: &[u8]) -> Self {
+    fn of(path: &Path, text: &str) -> Self {
         match path.extension().and_then(std::ffi::OsStr::to_str) {
             Some("toml") => return Format::Toml,
             Some("properties") => return Format::Properties,
             _ => {}
         }
-        let text = text::decode(bytes, Unmarked::Latin1).unwrap_or_default();
         let is_toml = text.parse::<toml::Table>().is_ok()
             || text
                 .split(['\n', '\r'])
@@ -277,12 +275,8 @@ fn read(path: &Path) -> Result<(Format, Pairs), ConfigError> {
         path: path.to_owned(),
         error,
     })?;
-    let format = Format::of(path, &bytes);
-    let unmarked = match format {
-        Format::Toml => Unmarked::Utf8,
-        Format::Properties => Unmarked::Latin1,
-    };
-    let text = text::decode(&bytes, unmarked).map_err(|error| syntax(error.to_string()))?;
+    let text = crate::text::decode_lossy(&bytes);
+    let format = Format::of(path, &text);
     let pairs = match format {
         Format::Toml => toml_file::parse(&text).map_err(|error| match error {
             TomlError::Syntax(error) => syntax(error),
@@ -352,7 +346,7 @@ fn without_effect(key: &str, is_kafkas: bool) -> Result<WithoutEffect, String> {
     let protects = is_guarded(key);
     let typo = if has_known_prefix(key) { 4 } else { 2 };
     match nearest(key) {
-        // Kafka ignores unknown names, so its files accumulate options of plugins and old releases.
+        // Kafka ignores unknown names, so its files accumulate options of plugins and of its own past versions.
         Some((distance, _)) if is_kafkas && distance > typo && !protects => {
             Ok(kafka_only::for_plugin(key))
         }
@@ -381,7 +375,9 @@ fn is_guarded(key: &str) -> bool {
 pub(super) fn nearest(key: &str) -> Option<(usize, &'static str)> {
     let ours = broker_options().iter().map(|spec| spec.name);
     let names = ours.chain(kafka_only::names());
-    names.map(|name| (distance(name, key), name)).min()
+    names
+        .map(|name| (strsim::levenshtein(name, key), name))
+        .min()
 }
 
 /// Whether the key's first component is also that of a known option.
@@ -390,26 +386,6 @@ pub(super) fn has_known_prefix(key: &str) -> bool {
     let mut ours = broker_options().iter().map(|spec| spec.name);
     ours.any(|name| first(name) == first(key))
         || kafka_only::names().any(|name| first(name) == first(key))
-}
-
-/// The Levenshtein distance.
-pub(super) fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.chars().enumerate() {
-        let mut before = i;
-        let mut left = i + 1;
-        if let Some(first) = row.first_mut() {
-            *first = left;
-        }
-        for (to, cell) in b.iter().zip(row.iter_mut().skip(1)) {
-            let replaced = before + usize::from(from != *to);
-            before = *cell;
-            *cell = replaced.min(before + 1).min(left + 1);
-            left = *cell;
-        }
-    }
-    row.last().copied().unwrap_or(0)
 }
 
 /// Checks the constraints that involve several options.
@@ -827,42 +803,46 @@ mod tests {
     #[test]
     fn a_file_is_known_by_its_name_or_by_what_is_in_it() {
         let dir = tempfile::tempdir().unwrap();
-        let format = |name: &str, text: &[u8]| Format::of(&dir.path().join(name), text);
-        let toml: &[u8] = b"\"log.dirs\" = \"/a\"";
+        let format = |name: &str, text: &str| Format::of(&dir.path().join(name), text);
+        let toml = "\"log.dirs\" = \"/a\"";
         for (name, text, expected) in [
-            ("a.toml", &b"log.dirs=/a"[..], Format::Toml),
+            ("a.toml", "log.dirs=/a", Format::Toml),
             ("a.properties", toml, Format::Properties),
             ("a.conf", toml, Format::Toml),
-            ("a.conf", b"log.dirs=/a", Format::Properties),
-            ("a", b"[log]\ndirs = x y", Format::Toml),
-            ("a", b"# c\r\"node.id\" = 1\r", Format::Toml),
-            ("a", b"num.partitions = 3", Format::Toml),
+            ("a.conf", "log.dirs=/a", Format::Properties),
+            ("a", "[log]\ndirs = x y", Format::Toml),
+            ("a", "# c\r\"node.id\" = 1\r", Format::Toml),
+            ("a", "num.partitions = 3", Format::Toml),
         ] {
             assert_eq!(format(name, text), expected, "{name}");
         }
     }
 
     #[test]
-    fn toml_in_another_encoding_than_utf8_is_reported() {
+    fn invalid_bytes_are_an_error_only_outside_comments() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("d.toml");
-        let text = "node.id = 3\nbroker.rack = \"ö\"";
-        let utf16: Vec<u8> = "\u{feff}"
-            .encode_utf16()
-            .chain(text.encode_utf16())
-            .flat_map(u16::to_le_bytes)
-            .collect();
-        std::fs::write(&path, utf16).unwrap();
-        assert_eq!(
-            load(Some(&path), &[]).unwrap().broker_rack.as_deref(),
-            Some("ö")
-        );
-        let latin1: Vec<u8> = text.chars().map(|c| c as u8).collect();
-        std::fs::write(&path, latin1).unwrap();
-        let error_text = load(Some(&path), &[]).unwrap_err().to_string();
-        assert!(
-            error_text.contains("line 2 is not UTF-8 (it looks like ISO-8859-1"),
-            "{error_text}"
-        );
+        for (name, line) in [
+            ("d.toml", "broker.rack = \"RACK\" # ö"),
+            ("d.toml", "log.dirs = ['RACK']\r\nbroker.rack = 'RACK'"),
+            ("d.properties", "broker.rack=RACK"),
+            ("d.conf", "broker.rack=RACK"),
+        ] {
+            let path = dir.path().join(name);
+            let rack = |bytes: Vec<u8>| {
+                std::fs::write(&path, bytes).unwrap();
+                let config = load(Some(&path), &[]).map_err(|error| error.to_string());
+                config.map(|config| config.broker_rack.clone().unwrap())
+            };
+            let text = |rack| format!("# Köln\r\n{}\r\n", line.replace("RACK", rack));
+            let latin1 = |text: String| text.chars().map(|c| c as u8).collect();
+            let utf16 = |text: String| text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+
+            assert_eq!(rack(latin1(text("a"))).unwrap(), "a");
+            assert_eq!(rack(utf16(format!("\u{feff}{}", text("ö")))).unwrap(), "ö");
+            let error = rack(latin1(text("ö"))).unwrap_err();
+            assert!(error.contains("line 2 is not valid UTF-8"), "{error}");
+            let error = rack(utf16(text("a"))).unwrap_err();
+            assert!(error.contains("is not valid UTF-8"), "{error}");
+        }
     }
 }

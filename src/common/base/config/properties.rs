@@ -3,19 +3,25 @@
 //! Each line has a key and a value, separated by `=`, `:` or whitespace. `#` or `!` starts a comment. A backslash at the end of a line
 //! continues the line; elsewhere it starts an escape. Trailing whitespace is part of the value.
 
-/// A line with a malformed Unicode escape.
+use crate::text::{INVALID, NotText};
+
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: \\u needs four hexadecimal digits (write \\\\ for a literal backslash)")]
-pub struct BadEscape {
-    pub line: usize,
+pub enum InvalidLine {
+    #[error("line {line}: \\u needs four hexadecimal digits (write \\\\ for a literal backslash)")]
+    Escape { line: usize },
+    #[error(transparent)]
+    Encoding(NotText),
 }
 
 /// Returns the pairs in file order, including repeated keys. Java uses the last value of a key.
-pub fn parse(text: &str) -> Result<Vec<(String, String)>, BadEscape> {
+pub fn parse(text: &str) -> Result<Vec<(String, String)>, InvalidLine> {
     let mut pairs = Vec::new();
     for (line, logical) in logical_lines(text) {
+        if logical.contains(INVALID) {
+            return Err(InvalidLine::Encoding(NotText { line }));
+        }
         let (key, value) = split(&logical);
-        let read = |text| unescape(text).ok_or(BadEscape { line });
+        let read = |text| unescape(text).ok_or(InvalidLine::Escape { line });
         pairs.push((read(key)?, read(value)?));
     }
     Ok(pairs)
@@ -141,7 +147,7 @@ mod tests {
     #[test]
     fn an_escape_without_its_digits_is_refused_as_by_java() {
         for text in ["#\na=C:\\users", "\na=\\u12", "x\na=\\u+123", "x=1\na\\u=1"] {
-            assert_eq!(parse(text), Err(BadEscape { line: 2 }), "{text}");
+            assert_eq!(parse(text), Err(InvalidLine::Escape { line: 2 }), "{text}");
         }
     }
 }

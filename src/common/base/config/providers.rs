@@ -11,7 +11,6 @@ use std::path::Path;
 use super::load::ConfigError;
 use super::properties;
 use super::settings::{Setting, Settings};
-use super::text::read_text;
 use super::value::items;
 use crate::cold::CollectMap;
 
@@ -43,7 +42,8 @@ impl Provider {
     fn fetch(&self, path: &str, key: &str) -> Result<String, String> {
         match self {
             Self::File => {
-                let text = read(Path::new(path))?;
+                let bytes = std::fs::read(path).map_err(|error| format!("{path}: {error}"))?;
+                let text = crate::text::decode_lossy(&bytes);
                 let pairs = properties::parse(&text).map_err(|error| format!("{path}: {error}"))?;
                 // The last value applies.
                 let mut pairs = pairs.into_iter().rev();
@@ -70,7 +70,7 @@ impl Provider {
 }
 
 pub(super) fn read(path: &Path) -> Result<String, String> {
-    read_text(path).map_err(|error| format!("{}: {error}", path.display()))
+    crate::text::read(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// Replaces provider references with their values. An option with an unresolvable reference is unset and reported.

@@ -13,7 +13,6 @@ crate::topic_options! {
     with Handling {
         title: "schemas",
         position: 11,
-        metadata_format: 7,
         is_mirrored: false,
         audits_values: false,
     };

@@ -69,8 +69,6 @@ pub struct Handling {
     pub title: &'static str,
     /// Orders the services in the reference, in DescribeConfigs and during validation.
     pub position: u16,
-    /// The metadata format that every node must support before a topic may set the options.
-    pub metadata_format: u32,
     /// Whether cluster links and imports copy the options.
     pub is_mirrored: bool,
     /// Whether the audit log shows any value. Otherwise it shows only values that cannot be secrets, such as `true`.

@@ -7,6 +7,7 @@ use regex::Regex;
 
 use crate::cold::ColdSort;
 use crate::types::{NodeId, PartitionId};
+use crate::units::{bytes_in, ms_in};
 
 /// The types that Kafka's DescribeConfigs reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -96,10 +97,11 @@ pub fn without_unit(text: &str, unit: Unit) -> Result<String, String> {
     let Some((number, suffix)) = split.map(|at| trimmed.split_at(at)) else {
         return Ok(trimmed.to_owned());
     };
+    let suffix = suffix.trim().to_ascii_lowercase();
     let factor = match unit {
         Unit::None => return Ok(text.to_owned()),
-        Unit::Bytes => bytes_in(suffix.trim()),
-        _ => ms_in(suffix.trim()),
+        Unit::Bytes => bytes_in(&suffix),
+        _ => ms_in(&suffix),
     };
     let (Some(factor), Some((digits, scale))) = (factor, decimal(number)) else {
         return Ok(text.to_owned());
@@ -119,33 +121,6 @@ fn decimal(text: &str) -> Option<(i128, i128)> {
     let is_number = fraction.bytes().all(|b| b.is_ascii_digit());
     let digits = format!("{whole}{fraction}").parse().ok()?;
     is_number.then_some((digits, scale))
-}
-
-fn bytes_in(suffix: &str) -> Option<i64> {
-    Some(match suffix.to_ascii_lowercase().as_str() {
-        "b" => 1,
-        "kib" | "k" => 1 << 10,
-        "mib" | "m" => 1 << 20,
-        "gib" | "g" => 1 << 30,
-        "tib" | "t" => 1 << 40,
-        "kb" => 1_000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        "tb" => 1_000_000_000_000,
-        _ => return None,
-    })
-}
-
-fn ms_in(suffix: &str) -> Option<i64> {
-    Some(match suffix.to_ascii_lowercase().as_str() {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" | "min" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        "w" => 604_800_000,
-        _ => return None,
-    })
 }
 
 /// Why a text is not a valid option value, as the parts of Kafka's message.

@@ -11,7 +11,7 @@ use dohle_explain::options::{Difference, Subject, TAG};
 
 /// Appends the differences that `findings` lacks.
 ///
-/// Queries every live broker, because some may run an older release, and only a broker itself knows its `create.topics`.
+/// Queries every live broker, because only a broker itself knows its `create.topics`.
 pub fn with_option_differences<'a>(
     client: &'a Client,
     brokers: &'a [BrokerFacts],

@@ -34,9 +34,9 @@ pub fn with_running_nodes<'a>(
         let query = send_query::<Vec<RunningNode>>(client, To::Any, TAG, Vec::new());
         let reported = match timeout(RETRY_TIMEOUT, query).await {
             Ok(Ok(Some(nodes))) => Ok(nodes),
-            Ok(Ok(None)) => Err(
-                "the check requires dohle 0.6, a quorum, and Describe on the cluster".to_owned(),
-            ),
+            Ok(Ok(None)) => {
+                Err("the check requires dohle, a quorum, and Describe on the cluster".to_owned())
+            }
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("the query timed out".to_owned()),
         };

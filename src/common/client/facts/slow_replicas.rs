@@ -59,7 +59,7 @@ async fn reports(client: &Client, topic: &str) -> BTreeMap<i32, Report> {
         let mut report = in_time(To::Broker(id), RESPONSE_TIMEOUT, query)
             .await?
             .ok()??;
-        // A broker of an earlier release ignores the user on whose behalf the query is sent.
+        // The report must name no topic that the user may not describe, whichever user the broker has checked.
         report.hide_topics(&|topic| client.user_may_describe(topic));
         Some((id, report))
     });

@@ -1,4 +1,4 @@
-//! Asks brokers for the sizes of tiered partitions. Apache Kafka and earlier releases report none.
+//! Asks brokers for the sizes of tiered partitions. Apache Kafka reports none.
 
 use std::collections::{BTreeMap, BTreeSet};
 

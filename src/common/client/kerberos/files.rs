@@ -47,7 +47,7 @@ impl Krb5Conf {
             ));
         }
         let bytes = read_file(path).map_err(|error| format!("{}: {error}", path.display()))?;
-        self.apply(&String::from_utf8_lossy(&bytes))
+        self.apply(&dohle_base::text::decode_lossy(&bytes))
     }
 
     fn apply(&mut self, text: &str) -> Result<(), String> {

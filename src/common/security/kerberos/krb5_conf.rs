@@ -23,7 +23,6 @@ pub fn parse(text: &str) -> Vec<Directive<'_>> {
     let mut directives = Vec::new();
     let (mut section, mut realm, mut depth) = ("", "", 0usize);
     for line in text
-        .trim_start_matches('\u{feff}')
         .split(['\n', '\r'])
         .map(str::trim)
         .filter(|line| !line.starts_with(['#', ';']))

@@ -1,7 +1,7 @@
 //! Charges a shard's state to the memory budget, and each group or transactional id to the client that created it. `dohle_base::fairness` decides
 //! which requests may enlarge the state. Stored state loads even above the limit, as long as the process can hold it.
 //!
-//! The next coordinator learns an entry's holder from a record header, which Kafka and earlier releases ignore. The header is written only for large
+//! The next coordinator learns an entry's holder from a record header, which Kafka ignores. The header is written only for large
 //! holders, and at the limit. Other loaded entries have no known client until one uses them.
 //!
 //! A broker's pool also counts the shards that it may take over. An application's ids are spread over all shards, so a holding counts once per replica.

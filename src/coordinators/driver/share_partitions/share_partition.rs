@@ -490,7 +490,7 @@ impl LedShare {
         let Some(duration) = reset.strip_prefix("by_duration:") else {
             return Ok(if reset == "earliest" { start } else { end });
         };
-        let back_ms = dohle_base::config::group::duration_ms(duration).unwrap_or(0);
+        let back_ms = dohle_base::units::duration_ms(duration).unwrap_or(0);
         let since = TimestampMs(wall_clock().0.saturating_sub(back_ms));
         let partition = Arc::clone(&self.partition);
         let found = spawn_blocking(move || first_since(&partition, since, start));

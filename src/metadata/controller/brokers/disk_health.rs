@@ -5,7 +5,7 @@
 //! `min.insync.replicas`.
 //!
 //! A report is encoded as an extra entry in the broker's `cordoned_directories`. The entry is the directory's id rotated left by 16 bits, XOR `MARK`,
-//! XOR a 16-bit code. It matches no directory, so earlier releases store it and ignore it. A restarted broker registers without reports.
+//! XOR a 16-bit code. It matches no directory, so it cordons none. A restarted broker registers without reports.
 
 use uuid::Uuid;
 

@@ -1,7 +1,7 @@
 //! The size and the use of each node's pool of stored state. The pool is the part of the memory budget that the partitions leave.
 //!
 //! A pool counts all state that its node holds or may take over. Partitions and metadata entries are counted in the image. Each node reports its other
-//! state with its `Capacity`; a node of an earlier release sets no limit. `dohle_base::fairness` divides a pool among its holders.
+//! state with its `Capacity`. `dohle_base::fairness` divides a pool among its holders.
 
 use minicbor::{Decode, Encode};
 

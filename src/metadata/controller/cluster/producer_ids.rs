@@ -51,8 +51,7 @@ pub fn advance_to(image: &MetadataImage, next: ProducerId) -> Option<Record> {
     }))
 }
 
-/// The lowest id that is not retired is stored as a config of a pseudo-broker with this name, which no client can address. The previous release
-/// preserves the config unchanged.
+/// The lowest id that is not retired is stored as a config of a pseudo-broker with this name, which no client can address.
 const FLOOR: &str = "producer.id.floor";
 
 pub(crate) fn floor_record(floor: i64) -> Record {

@@ -1,8 +1,8 @@
 //! Topic defaults: the values that dohle gives a topic, as opposed to the configs that a user declares. Removing a config restores its topic
 //! default, and DescribeConfigs does not attribute a default to the topic.
 //!
-//! The defaults are an opaque record per topic. `MetadataImage::configs` has the effective values, including the defaults, so earlier releases
-//! apply the same retention. For a topic that such a release created, `TopicDefaults::of` derives the record.
+//! The defaults are an opaque record per topic. `MetadataImage::configs` has the effective values, including the defaults.
+//! For a topic without the record, `TopicDefaults::of` derives it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics::{self, InternalTopic, Owner};
 use dohle_base::types::TopicId;
 
-/// The value of a DELETE operation that may discard the default. Earlier releases ignore the value.
+/// The value of a DELETE operation that may discard the default.
 const DISCARD: &str = "topic default";
 const POLICY: &str = "cleanup.policy";
 const IS_QUEUE: &str = "errors.deadletterqueue.group.enable";
@@ -70,7 +70,7 @@ impl TopicDefaults {
             return Self::default();
         };
         let mut defaults = stored(image, topic.id).unwrap_or_else(|| Self::derive(image, topic));
-        // An earlier release removes a config without updating the record.
+        // A stored record may name a config that has been removed since.
         defaults.values.retain(|key, _| configs.contains_key(key));
         defaults.overridden.retain(|key| configs.contains_key(key));
         defaults
@@ -175,7 +175,7 @@ fn looks_adopted(configs: &ConfigOverrides) -> bool {
         }
 }
 
-/// The empty record for a topic whose user has chosen configs that an earlier release may also have set. Without it, they would become defaults.
+/// The empty record for a topic whose user has chosen configs that `derive` would otherwise take for defaults.
 pub(crate) fn mark_as_chosen(
     image: &MetadataImage,
     topic: TopicId,
@@ -265,7 +265,7 @@ pub(crate) fn missing_essentials(image: &MetadataImage, topic: &str) -> Vec<Reco
     records
 }
 
-/// Completes the internal topics that were imported, or that a client created or changed under an earlier release.
+/// Completes the internal topics that lack their defaults, such as imported ones.
 pub(crate) fn repair_internal_topics(image: &MetadataImage) -> Vec<Record> {
     let topics = internal_topics::ALL.iter();
     let managed = topics.filter(|topic| topic.is_managed(image.configs(Topic, topic.name)));

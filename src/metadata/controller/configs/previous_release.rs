@@ -1,11 +1,15 @@
-//! Translates between `cluster_options` and the records in which each node of release 0.6 publishes its own options.
+//! Translates between `cluster_options` and the records in which each node of release 0.6 publishes its own options, and recognizes
+//! the nodes of earlier releases.
 
 use std::collections::BTreeMap;
 
 use minicbor::{Decode, Encode};
+use uuid::Uuid;
 
 use super::cluster_options::dynamic;
 use super::static_options::StaticOptions;
+use crate::MetadataDelta;
+use crate::cluster::releases::OLDEST;
 use crate::command::Command;
 use crate::deleted_topics::{GRACE_OPTION, backup_period_ms};
 use crate::image::{BrokerRegistration, MetadataImage};
@@ -15,6 +19,11 @@ use crate::vetting::probation::Probation;
 use dohle_base::config::scope::{self, STORE, Scope, Values};
 use dohle_base::config::table_options::WAREHOUSE_URL;
 use dohle_base::types::NodeId;
+
+/// The entry of `node.options` that has the node's release. Release 0.5 lacks it.
+pub const RELEASE: &str = "release";
+/// Why a node rejects a peer for which `is_unsupported` holds.
+pub const UNSUPPORTED: &str = "the peer runs a release before 0.6.0; upgrade the cluster through 0.6.0, or stop all nodes before you start this release";
 
 pub(super) const RECORDS: [&str; 4] = [
     RetentionOptions::NAME,
@@ -88,6 +97,24 @@ records! {
 
 fn stored<R: OpaqueRecord<Key = NodeId>>(image: &MetadataImage, id: NodeId) -> Option<R> {
     image.service_record(&id).ok()?
+}
+
+/// Whether this very process has written a record that proves a release before 0.6.0. The records of a node's former processes prove nothing.
+///
+/// Releases 0.3 and 0.4 are not recognized. They write no such record, and a missing one is no proof, because release 0.6 may not have written it yet.
+pub fn is_unsupported(image: &MetadataImage, id: NodeId, incarnation: Uuid) -> bool {
+    let has_old_format =
+        |broker: &BrokerRegistration| broker.incarnation == incarnation && broker.reads < OLDEST;
+    let names_no_release = |own: NodeOptions| {
+        own.process == incarnation.as_u64_pair().1 && !own.values.contains_key(RELEASE)
+    };
+    image.broker(id).is_some_and(|it| has_old_format(it))
+        || stored(image, id).is_some_and(names_no_release)
+}
+
+/// Whether the result of `is_unsupported` may have changed.
+pub fn may_reveal_release(delta: &MetadataDelta) -> bool {
+    !delta.brokers.is_empty() || delta.service_records::<NodeOptions>().next().is_some()
 }
 
 pub(super) fn is_former_controller(image: &MetadataImage, id: NodeId) -> bool {
@@ -180,7 +207,7 @@ pub(super) fn commands(
 
 #[cfg(test)]
 impl RetentionOptions {
-    pub(super) fn of(incarnation: uuid::Uuid, values: &[(&str, &str)]) -> Self {
+    pub(super) fn of(incarnation: Uuid, values: &[(&str, &str)]) -> Self {
         let owned = |&(name, value): &(&str, &str)| (name.to_owned(), value.to_owned());
         Self {
             process: incarnation.as_u64_pair().1,
@@ -188,6 +215,47 @@ impl RetentionOptions {
             ceilings: Values::new(),
             lacks_roles: None,
             lines: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::RegisterBroker;
+    use crate::testing::{cluster_of, registration, run};
+
+    const NODE: NodeId = NodeId(2);
+    const PROCESS: Uuid = Uuid::from_u128(4);
+    const NEXT_PROCESS: Uuid = Uuid::from_u128(5);
+
+    #[test]
+    fn only_the_process_that_has_registered_an_old_format_is_unsupported() {
+        for (reads, expected) in [(None, true), (Some(10), true), (Some(11), false)] {
+            let mut image = cluster_of(&[(1, None)]);
+            let broker = RegisterBroker {
+                reads,
+                incarnation: PROCESS,
+                ..registration(NODE.0, None)
+            };
+            run(&mut image, Command::RegisterBroker(broker));
+            assert_eq!(is_unsupported(&image, NODE, PROCESS), expected);
+            assert!(!is_unsupported(&image, NODE, NEXT_PROCESS));
+        }
+    }
+
+    #[test]
+    fn only_the_process_whose_options_name_no_release_is_unsupported() {
+        for (name, expected) in [("log.retention.ms", true), (RELEASE, false)] {
+            let mut image = cluster_of(&[(1, None)]);
+            let options = NodeOptions {
+                process: PROCESS.as_u64_pair().1,
+                values: Values::from([(name.to_owned(), "0".to_owned())]),
+            };
+            let publish = image.replace_service_record(&NODE, Some(&options));
+            run(&mut image, publish);
+            assert_eq!(is_unsupported(&image, NODE, PROCESS), expected);
+            assert!(!is_unsupported(&image, NODE, NEXT_PROCESS));
         }
     }
 }

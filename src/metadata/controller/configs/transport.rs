@@ -1,7 +1,6 @@
 //! The preconditions of `replication.transport=bucket`. They apply only to the change that enables it, so that a topic's other configs can still be changed
 //! after the cluster has lost its racks or its store, as a restored cluster may have.
 
-use crate::cluster::releases::BUCKET_TRANSPORT;
 use crate::command::ApiError;
 use crate::decide::ConfigSchema;
 use crate::image::MetadataImage;
@@ -36,15 +35,6 @@ fn obstacle(image: &MetadataImage, topic: &str, has_store: bool) -> Option<Strin
     if internal_topics::find(topic).is_some() {
         return Some(format!("{topic} is an internal topic"));
     }
-    if let Some(older) = image
-        .brokers()
-        .find(|broker| broker.reads < BUCKET_TRANSPORT)
-    {
-        return Some(format!(
-            "node {} runs an older release that does not support it. Upgrade or unregister that node first",
-            older.id
-        ));
-    }
     if !has_store {
         return Some(format!(
             "no object store is configured. Set {BUCKET_URL} on all nodes, including controllers, or enable tiered storage"
@@ -62,7 +52,7 @@ fn obstacle(image: &MetadataImage, topic: &str, has_store: bool) -> Option<Strin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, RegisterBroker};
+    use crate::command::Command;
     use crate::configs::schema::OptionsTables;
     use crate::records::Record;
     use crate::testing::{cluster_of, commit, make, registration, run, topic};
@@ -82,16 +72,6 @@ mod tests {
             obstacle(&image, "t", true)
                 .unwrap()
                 .contains("broker 3 has no rack")
-        );
-        let older = RegisterBroker {
-            reads: Some(BUCKET_TRANSPORT - 1),
-            ..registration(4, Some("c"))
-        };
-        run(&mut image, Command::RegisterBroker(older));
-        assert!(
-            obstacle(&image, "t", true)
-                .unwrap()
-                .contains("node 4 runs an older")
         );
     }
 

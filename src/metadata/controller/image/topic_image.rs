@@ -356,7 +356,7 @@ impl PartitionState {
         if let Some(directories) = directories {
             rare.directories.clone_from(directories);
         }
-        // A controller of an earlier release does not know `throttled`, and ends a reassignment without clearing that flag.
+        // A stored record may end a reassignment without clearing `throttled`.
         let is_reassigned = !rare.adding_replicas.is_empty() || !rare.removing_replicas.is_empty();
         rare.mirrored = mirrored.unwrap_or(rare.mirrored);
         rare.throttled = is_reassigned && throttled.unwrap_or(rare.throttled);

@@ -10,7 +10,7 @@ use super::access::{Brought, Grant};
 use dohle_base::small_map::SmallMap;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 
-/// The `link` of a promoted topic after its link is deleted. No link can have this name, so earlier releases ignore such a topic.
+/// The `link` of a promoted topic after its link is deleted. No link can have this name.
 pub(super) const DELETED_LINK: &str = "";
 
 /// The encoding rules of `records` apply.

@@ -26,7 +26,7 @@ impl ServiceRecord for FollowRestore {
 }
 
 impl FollowRestore {
-    /// The controller replies with `Reply::Done`. An earlier release replies with an error of another type.
+    /// The controller replies with `Reply::Done`.
     pub fn to_command(&self) -> Command {
         command_for::<Self>(&self.from, self)
     }

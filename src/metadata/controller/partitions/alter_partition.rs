@@ -134,7 +134,6 @@ fn decide(
 }
 
 fn fits_quorum_set(
-    image: &MetadataImage,
     state: &PartitionState,
     requested: &PartitionIsr,
     quorum: Option<QuorumChange>,
@@ -147,10 +146,7 @@ fn fits_quorum_set(
         }
         Some(_) if requested.lacks.is_some() || requested.recovering => false,
         Some(QuorumChange::Replace) => {
-            isr.len() >= MIN_MEMBERS
-                && !state.volatile
-                && !state.is_mirrored()
-                && image.too_old_for_quorum_acks().is_none()
+            isr.len() >= MIN_MEMBERS && !state.volatile && !state.is_mirrored()
         }
         Some(QuorumChange::Clear) => state.quorum_set().is_some(),
         Some(QuorumChange::HandOver(successor)) => state.is_quorum_member(successor),
@@ -180,7 +176,7 @@ fn check(
     if requested.partition_epoch < state.partition_epoch {
         return Err(ErrorCode::InvalidUpdateVersion);
     }
-    if !fits_quorum_set(image, state, requested, quorum) {
+    if !fits_quorum_set(state, requested, quorum) {
         return Err(ErrorCode::InvalidRequest);
     }
     if requested.lacks.is_some() || matches!(quorum, Some(QuorumChange::HandOver(_))) {

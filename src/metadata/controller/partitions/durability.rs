@@ -22,7 +22,7 @@ const OF_BROKER: &str = "log.durable.acks";
 pub(crate) struct PreviousIncarnation {
     /// The incarnation flushed and closed its logs.
     pub ended_cleanly: bool,
-    /// `log.durable.acks` in that process's config file. `None` if an older release did not report it, in which case the new process's value is assumed.
+    /// `log.durable.acks` in that process's config file. `None` if its registration lacks it, in which case the new process's value is assumed.
     pub durable_acks: Option<bool>,
     /// The next incarnation lacks one of this incarnation's log directories.
     pub lost_directory: bool,

@@ -29,7 +29,7 @@ impl ServiceRecord for StaticRanges {
 impl OpaqueRecord for StaticRanges {}
 
 impl StaticRanges {
-    /// The first record also applies to brokers that have none, because earlier releases write none.
+    /// The first record also applies to brokers that have none.
     pub fn of(image: &MetadataImage, broker: NodeId) -> String {
         let own = image.service_record::<Self>(&broker.to_string());
         let first = || Some(image.service_records::<Self>().next()?.1);

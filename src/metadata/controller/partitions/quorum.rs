@@ -48,7 +48,7 @@ pub enum QuorumChange {
     HandOver(#[n(0)] NodeId),
 }
 
-/// AlterPartition with changes of quorum sets. It is a command of its own, because an earlier release would skip a new field.
+/// AlterPartition with changes of quorum sets.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct AlterQuorum {
     #[n(0)]

@@ -1,8 +1,8 @@
 //! The typed metadata records of services, and the commands that change them. Only this module knows how they are stored.
 //!
-//! `Command` and `Record` are released enums, and an earlier release could not read a new variant. A record is therefore stored as a config
+//! Release 0.6 cannot read a new variant of `Command` or `Record`. A record is therefore stored as a config
 //! that no client can address, whose value is CBOR in base64. A command sets a config of the resource type `BROKER_LOGGER`, which no client
-//! can send to the controller. An earlier release rejects a command that it does not know.
+//! can send to the controller. A controller rejects a command that it does not know.
 //!
 //! | record | resource type | resource name | a release that does not know the record |
 //! | --- | --- | --- | --- |

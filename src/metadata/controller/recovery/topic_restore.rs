@@ -92,7 +92,7 @@ pub enum RestoreStep {
         #[n(2)]
         has_own_producers: bool,
     },
-    /// Like `Create`, for a topic whose partitions adopt the files of a deleted one. An earlier release must reject this step.
+    /// Like `Create`, for a topic whose partitions adopt the files of a deleted one.
     #[n(2)]
     Adopt {
         #[n(0)]
@@ -162,7 +162,7 @@ impl ServiceRecord for RestoreCommand {
 }
 
 impl RestoreCommand {
-    /// The controller replies with `Reply::Done`. An earlier release replies with an error of another type.
+    /// The controller replies with `Reply::Done`.
     pub fn to_command(&self) -> Command {
         command_for::<Self>(&self.id, self)
     }

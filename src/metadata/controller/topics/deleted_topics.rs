@@ -92,7 +92,7 @@ pub struct DeletedTopic {
     /// The partitions whose remote tier had no segment list.
     #[cbor(n(3), default)]
     pub without_list: BTreeSet<PartitionId>,
-    /// The grace period at the time of the deletion. `None` from release 0.5.
+    /// The grace period at the time of the deletion. A stored record may lack it.
     #[n(4)]
     pub period_ms: Option<i64>,
 }

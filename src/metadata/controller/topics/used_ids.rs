@@ -80,7 +80,7 @@ pub fn on_deletion(image: &MetadataImage, ids: impl IntoIterator<Item = TopicId>
 
 /// Whether a topic of this cluster has this id, or may have had it.
 ///
-/// Earlier releases left no fingerprints, so any other state under the id counts too.
+/// A stored deletion may have no fingerprint, so any other state under the id counts too.
 pub fn is_used(image: &MetadataImage, id: TopicId) -> bool {
     let (shard, fingerprint) = locate(id);
     let partitions = (id, PartitionId(0))..=(id, PartitionId(i32::MAX));

@@ -281,7 +281,6 @@ async fn handshake<E: From<LinkEvent> + Send + 'static>(
         shared
             .links
             .on_rejected(&peer, from.to_canonical(), verdict);
-        // A dialer of an earlier release does not understand the verdict.
         refuse(shared.own_id(), Refusal::Twice(other), stream).await;
         return Err(Failure::of_verdict(other, verdict));
     }

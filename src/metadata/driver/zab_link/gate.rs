@@ -267,7 +267,7 @@ mod tests {
         let hello = Hello {
             version: PROTOCOL_VERSION,
             cluster_id: None,
-            is_new: None,
+            is_new: false,
             founding: None,
             node: NodeId(9),
             directory: Uuid::from_u128(1009),

@@ -52,10 +52,10 @@ const BINDING: u8 = 7;
 /// Flags of the opening frame. Unknown flags are ignored.
 const HAS_SECRET: u8 = 1;
 const IS_VOTER: u8 = 2;
-/// Indicates that `IS_NEW` is valid. Earlier releases do not set this flag.
+/// Always set, because release 0.6 otherwise ignores `IS_NEW`.
 const HAS_NEW_FLAG: u8 = 4;
 const IS_NEW: u8 = 8;
-/// The nonce starts with the cluster mark. The mark is placed in the nonce because earlier releases cannot parse a longer opening frame.
+/// The nonce starts with the cluster mark. The mark is placed in the nonce because release 0.6 cannot parse a longer opening frame.
 const HAS_FOUNDING: u8 = 16;
 /// In ANSWER: the acceptor is connected to another process with the dialer's id, and will reject the dialer after its PROOF. A REFUSAL would not
 /// do, because it is not authenticated, and a starting node exits if its id is taken.
@@ -409,8 +409,8 @@ fn flags(hello: &Hello, has_secret: bool) -> u8 {
     let flags = [
         (HAS_SECRET, has_secret),
         (IS_VOTER, hello.is_voter),
-        (HAS_NEW_FLAG, hello.is_new.is_some()),
-        (IS_NEW, hello.is_new == Some(true)),
+        (HAS_NEW_FLAG, true),
+        (IS_NEW, hello.is_new),
     ];
     let set = flags.iter().filter(|(_, is_set)| *is_set);
     set.fold(0, |all, (flag, _)| all | flag)
@@ -479,7 +479,7 @@ fn read_opening<'a>(
         hello: Hello {
             version,
             cluster_id: (!cluster_id.is_empty()).then(|| cluster_id.to_owned()),
-            is_new: (flags & HAS_NEW_FLAG != 0).then_some(flags & IS_NEW != 0),
+            is_new: flags & IS_NEW != 0,
             founding: founding.filter(|_| flags & HAS_FOUNDING != 0),
             node,
             directory,

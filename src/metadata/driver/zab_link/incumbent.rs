@@ -46,7 +46,7 @@ impl Incumbent {
         }
     }
 
-    /// `received` counts the incumbent's messages. An earlier release does not answer a challenge, but any message shows that it may be running.
+    /// `received` counts the incumbent's messages. An answer may be queued behind other messages, so any message shows that the incumbent may be running.
     pub fn verdict(&self, claimant: Uuid, received: u64, now: Tick) -> Verdict {
         let mut challenges = self.challenges.iter();
         match challenges.find(|challenge| challenge.claimant == claimant) {
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_release_keeps_its_id_while_it_sends_messages() {
+    fn an_incumbent_keeps_its_id_while_it_sends_messages() {
         let mut incumbent = challenged();
         assert_eq!(incumbent.verdict(CLAIMANT, 6, Tick(2000)), Contested);
         assert!(incumbent.on_rejected((CLAIMANT, Contested), 6, Tick(4000)));

@@ -48,7 +48,7 @@ pub enum LinkError {
     Tls(#[from] TlsError),
     #[error("ensemble.tls: ca.file, certificate.file and key.file must be set together")]
     TlsInPart,
-    /// Any other invalid option. Release 0.1 fixed the variants of this enum.
+    /// Any other invalid option.
     #[error("{option}: {why}")]
     Rules { option: &'static str, why: String },
 }

@@ -1,6 +1,6 @@
 //! The ensemble's shared secret, and the proofs that a node creates and verifies with it. Pure.
 //!
-//! Release 0.1 fixed the fields of `Terms` and `LinkOptions`, so a `Secret` also holds its stage and the alternate secret.
+//! A `Secret` also holds its stage and the alternate secret.
 
 use aws_lc_rs::hmac;
 

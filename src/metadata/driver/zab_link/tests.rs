@@ -37,7 +37,7 @@ fn hello(node: i32, incarnation: u128) -> Hello {
     Hello {
         version: PROTOCOL_VERSION,
         cluster_id: Some("cluster".to_owned()),
-        is_new: Some(false),
+        is_new: false,
         founding: None,
         node: NodeId(node),
         directory: Uuid::from_u128(node as u128),

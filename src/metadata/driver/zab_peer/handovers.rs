@@ -25,9 +25,6 @@ impl MetadataHandle {
         drained: BTreeSet<LeadershipTerm>,
     ) -> BoxFuture<'_, Result<Result<Reply, TermsByLeader>, SubmitError>> {
         Box::pin(async move {
-            if let Some(node) = self.image().too_old_for(&command) {
-                return Err(SubmitError::TooOld(node));
-            }
             let request = LeaderRequest::Command(command, Some(drained), None);
             match self.call_leader(request).await? {
                 LeaderResponse::Reply(reply) => Ok(Ok(reply)),
@@ -37,7 +34,7 @@ impl MetadataHandle {
         })
     }
 
-    /// Resolves when the broker has served the request, or at once if the broker is disconnected or runs an earlier release.
+    /// Resolves when the broker has served the request, or at once if the broker is disconnected.
     pub async fn relay_handover(
         &self,
         broker: NodeId,

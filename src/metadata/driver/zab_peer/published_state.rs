@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use crate::zab_link::duplicates::Duplicates;
 use dohle_base::types::NodeId;
 use dohle_controller::placement::BrokerWeights;
-use dohle_controller::releases::ReleaseObstacle;
 use dohle_member::Waiting;
 use dohle_zab::Status;
 
@@ -22,7 +21,6 @@ pub(super) struct Watched {
     pub(super) broker_weights: ArcSwap<BrokerWeights>,
     /// Set when the peer connections start.
     pub(super) duplicates: OnceLock<Arc<Duplicates>>,
-    pub(super) release_obstacle: Mutex<Option<ReleaseObstacle>>,
     pub(super) waiting: ArcSwapOption<Waiting>,
     /// This process has been registered as a broker.
     pub(super) was_registered: AtomicBool,

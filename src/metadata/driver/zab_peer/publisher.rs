@@ -108,7 +108,6 @@ impl Publisher {
 
     fn show_status(&self, member: &mut Member<NodeHost>) {
         self.status.show(member.peer().status());
-        *self.status.release_obstacle.lock() = member.release_obstacle();
         if member.registration().is_some() {
             self.status.was_registered.store(true, Ordering::Relaxed);
         }

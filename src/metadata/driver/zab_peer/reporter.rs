@@ -9,6 +9,7 @@ use dohle_base::metrics::events::Event as MetricEvent;
 use dohle_base::types::{NodeId, PartitionId, TopicId, Zxid};
 use dohle_controller::MetadataImage;
 use dohle_controller::cluster_events::Partitions;
+use dohle_controller::configs::previous_release::UNSUPPORTED;
 use dohle_host::log_limit::LogLimit;
 use dohle_member::{Event, OutageChange, Waiting};
 
@@ -79,13 +80,20 @@ impl Reporter {
             Event::Formatted(cluster_id) => {
                 dohle_base::info!("formatted the new cluster {cluster_id}")
             }
-            Event::Marked => dohle_base::info!("all nodes are upgraded; adding the cluster mark"),
+            Event::Marked => dohle_base::info!("adding the cluster mark"),
             Event::SessionExpired(node) => dohle_base::warn!(
                 node = node.0,
                 "node session expired: no contact for broker.session.timeout.ms"
             ),
-            Event::SnapshotWithoutQuorumSets => {
-                dohle_base::info!("wrote a metadata snapshot without quorum sets");
+            Event::UnsupportedPeer(node) => {
+                if let Some(unlogged) = self.violations.admit(Instant::now()) {
+                    dohle_base::error!(
+                        node = node.0,
+                        unlogged,
+                        reason = UNSUPPORTED,
+                        "rejected a peer connection"
+                    );
+                }
             }
             Event::Undecodable(Some(from)) => dohle_base::warn!(
                 "cannot decode a request from node {from}: that node runs a different release"

@@ -21,7 +21,7 @@ use crate::wakeup_relay::WakeupRelay;
 use dohle_base::small_map::SmallMap;
 use dohle_host::supervisor::Supervisor;
 use dohle_member::leader_requests::Relayed;
-use dohle_member::{Checks, Member, MemberOptions, Response, Stored};
+use dohle_member::{Member, MemberOptions, Response, Stored};
 use dohle_zab::{Peer, founding};
 use dohle_zab_log::{Opened, ZabLog};
 
@@ -69,14 +69,11 @@ fn recover(
         recovered,
         snapshot,
     } = ZabLog::open(options.storage.clone(), &options.dir, rand::random())?;
-    let checks = Checks {
+    let stored = Stored {
         suspected_loss: log.track_extent(&recovered)?,
         earlier_digests: log.take_earlier_digests(),
-    };
-    let stored = Stored {
         recovered,
         snapshot,
-        checks: Some(checks),
     };
     let listener = options.links.as_ref().and_then(|it| it.listener.as_ref());
     let own = listener.zip(options.voters.get(options.node));

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::*;
-use crate::{Checks, MemberOptions, Now, Stored};
+use crate::{MemberOptions, Now, Stored};
 use dohle_base::types::Zxid;
+use dohle_controller::command::{Command, RegisterBroker};
 use dohle_controller::placement::BrokerWeights;
-use dohle_controller::testing::{CLUSTER_ID, SETTINGS, TwoKeys, cluster_of};
+use dohle_controller::testing::{CLUSTER_ID, SETTINGS, TwoKeys, cluster_of, registration, run};
 use dohle_controller::{ConfigSchema, MetadataImage};
 use dohle_zab::message::Notification;
 use dohle_zab::{Recovered, Voters};
@@ -49,6 +50,10 @@ fn at(ms: u64) -> Now {
 }
 
 fn started() -> Member<FixedHost> {
+    started_with(&cluster_of(&[]))
+}
+
+fn started_with(image: &MetadataImage) -> Member<FixedHost> {
     let options = MemberOptions {
         node: NodeId(1),
         incarnation: Uuid::from_u128(1),
@@ -64,7 +69,6 @@ fn started() -> Member<FixedHost> {
         mutation_windows: Default::default(),
         snapshot_after_bytes: u64::MAX,
     };
-    let image: MetadataImage = cluster_of(&[]);
     let stored = Stored {
         recovered: Recovered {
             accepted_epoch: 1,
@@ -74,10 +78,8 @@ fn started() -> Member<FixedHost> {
             ..Recovered::default()
         },
         snapshot: Some(image.to_snapshot().into()),
-        checks: Some(Checks {
-            suspected_loss: None,
-            earlier_digests: Vec::new(),
-        }),
+        suspected_loss: None,
+        earlier_digests: Vec::new(),
     };
     let mut member = Member::recover(options, stored, FixedHost).unwrap();
     member.start(at(0));
@@ -94,7 +96,7 @@ fn hello(member: &Member<FixedHost>, cluster_id: Option<&str>, is_new: bool) -> 
     Hello {
         node: FORMER,
         cluster_id: cluster_id.map(str::to_owned),
-        is_new: Some(is_new),
+        is_new,
         ..member.identity().hello
     }
 }
@@ -139,4 +141,26 @@ fn a_former_voter_that_runs_standalone_overrules_nobody() {
         assert_eq!(member.dialing.targets.contains_key(&FORMER), is_followed);
         assert_eq!(is_closed, !is_followed);
     }
+}
+
+#[test]
+fn an_unsupported_peer_is_rejected_until_it_restarts_with_another_release() {
+    let (mut image, incarnation) = (cluster_of(&[]), Uuid::from_u128(4));
+    let broker = RegisterBroker {
+        reads: Some(10),
+        incarnation,
+        ..registration(FORMER.0, None)
+    };
+    run(&mut image, Command::RegisterBroker(broker));
+    let mut member = started_with(&image);
+    advance(&mut member, 0);
+    let restarted = hello(&member, Some(CLUSTER_ID), false);
+    let old = Hello {
+        incarnation,
+        ..restarted.clone()
+    };
+    let reason = member.on_connected(old, at(0)).unwrap_err();
+    assert!(reason.contains("through 0.6.0") && reason.contains("stop all nodes"));
+    advance(&mut member, 0);
+    assert_eq!(member.on_connected(restarted, at(0)), Ok(()));
 }

@@ -79,8 +79,8 @@ fn wait(missing: &[(i32, Missing)]) -> Decision {
 #[test]
 fn a_new_disk_founds_only_when_every_voter_is_new() {
     use Decision::{Found, Join, Observe};
-    use Missing::{Away, Unasked, Untold};
-    let table: [(&str, &[i32], Answers, Decision); 15] = [
+    use Missing::{Away, Unasked};
+    let table: [(&str, &[i32], Answers, Decision); 14] = [
         ("a single server", &[1], &[], Found),
         (
             "all at once",
@@ -131,13 +131,7 @@ fn a_new_disk_founds_only_when_every_voter_is_new() {
             Join,
         ),
         (
-            "an older release that is new, or not",
-            &[1, 2, 3],
-            &[(2, Some(NEW)), (3, Some(Past::Untold))],
-            wait(&[(3, Untold)]),
-        ),
-        (
-            "an older release in a cluster",
+            "the only other voter is in a cluster",
             &[1, 2],
             &[(2, Some(of("c")))],
             Join,

@@ -289,7 +289,7 @@ fn the_disks_of_voters_are_recorded_and_no_copy_of_one_is_admitted() {
     let copy = Hello {
         version: PROTOCOL_VERSION,
         cluster_id: None,
-        is_new: Some(false),
+        is_new: false,
         founding: None,
         node: NodeId(4),
         directory: Ensemble::directory_of(1),

@@ -13,9 +13,8 @@ impl Partitions {
         delta: &MetadataDelta,
         config: &BrokerConfig,
     ) {
-        let is_supported = image.too_old_for_quorum_acks().is_none();
         let is_requested = |topic: &TopicImage| {
-            is_supported && quorum_options::is_requested(config, image.configs(Topic, &topic.name))
+            quorum_options::is_requested(config, image.configs(Topic, &topic.name))
         };
         let update = |topic: &TopicImage, index, is_requested| {
             if let Slot::Held(partition) = self.slot(topic.id, index) {
@@ -29,8 +28,7 @@ impl Partitions {
             }
         };
         let has_new_default = delta.configs.iter().any(|resource| resource.kind == Broker);
-        if self.isr_changes.replace_quorum_support(is_supported) != is_supported || has_new_default
-        {
+        if has_new_default {
             return image.topics().for_each(|topic| update_all(topic));
         }
         for resource in delta.configs.iter().filter(|entry| entry.kind == Topic) {

@@ -88,7 +88,7 @@ impl Partitions {
             if !is_updated {
                 self.checkpoint_store(kind, store);
             } else if kind == CheckpointKind::LogStartOffset {
-                // A log start offset cannot be rebuilt, so it needs a second copy that earlier releases read too.
+                // A log start offset cannot be rebuilt, so it needs a second copy.
                 for partition in changed
                     .iter()
                     .filter(|partition| Arc::ptr_eq(&partition.dir(), store.dir()))

@@ -1,7 +1,6 @@
 //! The request with which a broker reads another replica's log without following it.
 //!
-//! It is an ordinary Fetch with `REPAIR_REPLICA_ID`. A broker serves it up to its log end, whether or not it is the leader. An earlier
-//! release treats it as a consumer's fetch, and serves it up to the high watermark.
+//! It is an ordinary Fetch with `REPAIR_REPLICA_ID`. A broker serves it up to its log end, whether or not it is the leader.
 
 use std::time::Duration;
 

@@ -39,7 +39,7 @@ impl Replicas {
         results.collect()
     }
 
-    /// Returns `None` if the broker is unreachable or runs an earlier release.
+    /// Returns `None` if the broker is unreachable or rejects the request.
     pub async fn damage_on(&self, broker: NodeId) -> Option<Vec<DamagedReplica>> {
         if broker == self.cluster.id {
             return Some(damaged_replicas(self));

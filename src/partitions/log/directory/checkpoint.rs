@@ -95,7 +95,7 @@ fn checkpoint<T: std::fmt::Display>(entries: impl ExactSizeIterator<Item = T>) -
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Offsets {
     /// Increases with every checkpoint of a directory (see `replica_store`). It is stored as a separate line, under a topic name that clients
-    /// cannot create. Kafka and earlier releases ignore the line and do not write it.
+    /// cannot create. Kafka ignores the line and does not write it.
     pub(crate) number: Option<u64>,
     pub(crate) by_name: BTreeMap<TopicPartition, Offset>,
 }
@@ -215,7 +215,7 @@ pub(crate) fn epochs_text(epochs: &[(LeaderEpoch, Offset)]) -> String {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PartitionMetadata {
     pub topic_id: TopicId,
-    /// Checkpoints up to this number do not apply to this log, because it was created or reset after them. Kafka and earlier releases do not
+    /// Checkpoints up to this number do not apply to this log, because it was created or reset after them. Kafka does not
     /// read this line.
     pub(crate) after_checkpoint: u64,
 }

@@ -22,7 +22,7 @@ impl LogManager {
     pub fn mark_clean(&self, dir: &LogDir, epoch: Option<Zxid>) -> io::Result<()> {
         let store = self.store_of(dir.path())?;
         store.check_all_closed()?;
-        // An earlier release would leave the list behind when it starts.
+        // A directory that was shut down cleanly requires no journal file.
         store.release_journal()?;
         let epoch = epoch.and_then(|epoch| i64::try_from(epoch.0).ok());
         let text = format!("{BEFORE}{}{AFTER}", epoch.unwrap_or(-1));

@@ -2,7 +2,7 @@
 //!
 //! A group is written only after its predecessor is durable. An invalid group is therefore an unfinished write if it is the last of its generation, and
 //! damage otherwise. The search for a later group passes over producers' records, which could imitate one. It is safe because generations start at a
-//! random number. Earlier releases counted from 1, so their files are read only up to the first invalid group.
+//! random number. A file whose generations count from 1 is read only up to the first invalid group.
 
 use std::io;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! Places a log directory's journal on another volume, or back beside its logs.
 //!
-//! The log directory then has a symbolic link for each journal file, so every reader finds the journal, including earlier releases. The links lead to a
+//! The log directory then has a symbolic link for each journal file, so every reader finds the journal. The links lead to a
 //! *journal folder*, which is named after the log directory's id. Each start creates a new folder while the journal is empty, and so moves no record.
 //! A volume that is absent, swapped or from an earlier run therefore has no file for a link, which `missing_files` reports. A clean shutdown removes the
-//! links and its own folder, so a copy of the log directory, or an earlier release, then depends on no other volume.
+//! links and its own folder, so a copy of the log directory then depends on no other volume.
 //!
 //! Invariants:
 //! * Only the process that created a folder writes its journal files. A later start reads them, and then replaces the links.

@@ -1,6 +1,6 @@
 //! `meta.properties.copy`: a checksummed copy of a log directory's identity, used at startup to restore a damaged original.
 //!
-//! Kafka's tools and earlier releases read and write only `meta.properties`. A complete original that differs from the copy in more than
+//! Kafka's tools read and write only `meta.properties`. A complete original that differs from the copy in more than
 //! one byte is therefore assumed to be an intentional change, and replaces the copy.
 
 use std::io;

@@ -286,7 +286,6 @@ impl ReplicaStore {
             }
         }
         log.moved_to(to.clone());
-        // Remove the manifest first. After a downgrade, an earlier release would not delete a directory that contains an unknown file.
         // After an error, the manifest is removed with the other files.
         let _ = log.remove_manifest();
         let mut pending_deletions = self.doomed.lock();

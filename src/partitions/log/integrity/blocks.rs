@@ -20,7 +20,7 @@ pub struct Point {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BlockState {
-    /// Written by Kafka or an earlier release, and not read since. The end offset is only an upper bound.
+    /// Written without checksums, as by Kafka, and not read since. The end offset is only an upper bound.
     Unchecked,
     /// Holds the checksum of the batch headers.
     Sound(u32),

@@ -3,8 +3,8 @@
 //! Each record has `DSA`, the format (1), the CRC of the manifest that it extends, a 32-bit length, and a manifest of the log's last segments. Those
 //! segments replace the listed ones from their first offset on. Reading stops at the first invalid record.
 //!
-//! The file never holds a removal. A reader that ignores it, as earlier releases do, sees an older manifest that is still correct. Those releases also
-//! delete the file, because its name ends in `.tmp`. Every rewrite of the manifest deletes it too.
+//! The file never holds a removal. A reader that ignores it sees an older manifest that is still correct. Every rewrite of the manifest deletes
+//! the file.
 
 use std::io::{self, IoSlice};
 use std::path::Path;

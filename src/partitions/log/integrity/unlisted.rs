@@ -1,4 +1,4 @@
-//! Looks for lost data in a segment that has no checksums yet, because Kafka or an earlier release wrote it or its manifest is lost.
+//! Looks for lost data in a segment that has no checksums yet, such as one that Kafka wrote, or one whose manifest is lost.
 //!
 //! The first scan of such a segment decides what the manifest will list. These checks keep the manifest from recording a shortened segment or an
 //! incomplete transaction index as correct.

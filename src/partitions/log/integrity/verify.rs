@@ -98,7 +98,7 @@ impl DamagedIndexes {
 #[derive(Debug)]
 pub struct SegmentState {
     pub blocks: Blocks,
-    /// `None` while the indexes are in memory, and until the files of an earlier release are first read.
+    /// `None` while the indexes are in memory, and until files without checksums are first read.
     pub index_checksums: Option<IndexChecksums>,
     pub damaged_indexes: DamagedIndexes,
     /// The log is not known to be compacted, so a gap between offsets is suspicious.

@@ -108,7 +108,7 @@ impl Deletion {
             for suffix in [".index", ".timeindex", ".snapshot"] {
                 self.rename(base_offset, suffix)?;
             }
-            // Not renamed, because earlier releases would not recognize the new name.
+            // Deleted at once, because the file has no name for a delayed deletion.
             let earlier = file_name(base_offset, EARLIER_BATCHES);
             remove_files(&*self.storage, &[self.dir.join(earlier)])?;
             match has_aborted {

@@ -14,7 +14,7 @@ use crate::directory::checkpoint::{SmallFile, read_small_file};
 use dohle_base::disk::storage::{OpenMode, Storage};
 use dohle_base::types::TopicId;
 
-/// Earlier releases delete a file of this name at startup.
+/// Release 0.6 expects this name.
 pub(crate) const SYNC_STAMP: &str = "00000000000000000000.txnindex.tmp";
 const MAGIC: &[u8] = b"DST\x01";
 

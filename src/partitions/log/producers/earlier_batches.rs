@@ -15,13 +15,13 @@ use super::producer_state_manager::{BatchMetadata, ProducerStateManager};
 use crate::integrity::verify::now;
 use dohle_base::types::{Offset, ProducerId, TimestampMs};
 
-/// The suffix of the file beside `<offset>.snapshot`. Earlier releases delete it at startup. With a suffix that they do not know, they would refuse
+/// The suffix of the file beside `<offset>.snapshot`. With a suffix that it does not know, release 0.6 would refuse
 /// to remove the directory of a deleted partition.
 pub(crate) const EARLIER_BATCHES: &str = ".snapshot.tmp";
 
 const MAGIC: &[u8] = b"DPB\x01";
 const ENTRY_BYTES: usize = 32;
-/// No producer has this id, so earlier releases skip the entry.
+/// No producer has this id.
 const IDLE: ProducerId = ProducerId(i64::MIN);
 
 fn checksum(snapshot: &[u8], entries: &[u8]) -> [u8; 4] {

@@ -21,7 +21,7 @@ use crate::partition::partition_log::PartitionLog;
 use dohle_base::disk::storage::{OpenMode, Storage};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
 
-/// Earlier releases delete a file of this name at startup. With a name that they do not know, they would not remove the directory of a deleted partition.
+/// With a name that it does not know, release 0.6 would not remove the directory of a deleted partition.
 pub(crate) const EXPIRY_MARKER: &str = "00000000000000000000.timeindex.tmp";
 const MAGIC: &[u8] = b"DEM\x01";
 

@@ -103,7 +103,7 @@ pub(super) fn decode_parts(bytes: &[u8], earlier: &[u8]) -> Option<ProducerState
     let mut activities = earlier.activities().peekable();
     let mut state = ProducerStateManager::from_producers(entries.map(|(id, entry)| {
         let mut producer = Producer::new(entry, now);
-        // Kafka and earlier releases store no idle time.
+        // A snapshot may lack the idle time, as Kafka's do.
         if let Some(stored) = activities.next_if(|stored| stored.producer == id) {
             producer.active_at = TimestampMs(now.0 - stored.idle_ms);
             producer.last_offset = stored.last_offset.unwrap_or(producer.last_offset);

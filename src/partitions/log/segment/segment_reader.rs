@@ -283,7 +283,7 @@ impl SegmentReader<'_> {
         let start = self.segment.state().scan_start(offset);
         let indexed = self.index_floor(offset)?;
         if indexed > start.position {
-            // Validate the index entry, because an index from an earlier release may have been damaged before it got its checksum.
+            // Validate the index entry, because an index may have been damaged before it got its checksum.
             let mut scan = self.scan(indexed)?;
             match scan.next() {
                 Some(Ok(first)) if (start.offset..=offset).contains(&first.header.base_offset) => {

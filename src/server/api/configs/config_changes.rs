@@ -11,10 +11,7 @@ use dohle_base::config::{BrokerConfig, ConfigOverrides};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::command::ApiError;
-use dohle_controller::configs::quorum;
-use dohle_controller::delta::ConfigResource;
 use dohle_controller::records::ConfigResourceType;
-use dohle_controller::releases::ReleaseObstacle;
 use dohle_data_plane::RequestContext;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
@@ -151,10 +148,6 @@ pub(crate) fn check_broker(
     name: &str,
     overrides: &ConfigOverrides,
 ) -> Result<(), ApiError> {
-    let resource = ConfigResource::new(ConfigResourceType::Broker, name);
-    let obstacle = ctx.node.metadata.release_obstacle();
-    let obstacle = obstacle.filter(ReleaseObstacle::is_certain);
-    quorum::check_releases(&ctx.node.metadata(), &resource, overrides, obstacle)?;
     let is_other = name.parse().is_ok_and(|id: i32| id != ctx.node.id.0);
     if is_other && controller_port::is_reached_by(ctx) {
         let image = ctx.node.metadata();

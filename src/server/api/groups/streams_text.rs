@@ -22,11 +22,6 @@ pub(crate) fn check_group(
     if image.feature(STREAMS_VERSION) == 0 || !protocols.any(|name| name == "streams") {
         return Err(plain(ErrorCode::UnsupportedVersion));
     }
-    if !image.serves_streams_groups() {
-        let reason =
-            "Streams groups are not available until every node in the cluster has been upgraded.";
-        return Err(Refusal::new(ErrorCode::UnsupportedVersion, reason));
-    }
     match ctx.authorize(operation, ResourceType::Group, group_id) {
         true => Ok(()),
         false => Err(plain(ErrorCode::GroupAuthorizationFailed)),

@@ -30,7 +30,7 @@ pub(super) struct Managed {
     pub(super) acls: BTreeSet<Acl>,
     #[n(2)]
     pub(super) quotas: BTreeSet<QuotaId>,
-    /// Users whose declared password release 0.6 has not applied. They are not deleted when the list omits them. No user is added here.
+    /// Users whose declared password was never applied. They are not deleted when the list omits them. No user is added here.
     #[n(3)]
     pub(super) kept_passwords: BTreeSet<String>,
 }

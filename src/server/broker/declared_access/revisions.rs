@@ -176,7 +176,7 @@ impl Revisions {
             .is_some_and(|history| history.voters.values().any(Option::is_some))
     }
 
-    /// Whether the node last reported a list. Also true if no voter has reported one, because earlier releases report nothing.
+    /// Whether the node last reported a list. Also true if no voter has reported one, because the metadata may predate the reports.
     pub(super) fn may_have_declared(&self, node: NodeId, option: &str) -> bool {
         self.options
             .get(option)

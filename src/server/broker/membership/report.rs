@@ -16,7 +16,7 @@ pub(super) struct Inputs<'a> {
     pub quorum: &'a Quorum,
     /// The voters in the metadata log. `quorum` shows a voter with a new disk as an observer.
     pub voters: &'a Voters,
-    /// Nodes of older releases are missing, and so is a node in the first second after its start.
+    /// A node is missing in the first second after its start.
     pub options: &'a BTreeMap<NodeId, NodeOptions>,
 }
 
@@ -61,7 +61,7 @@ fn member(inputs: &Inputs<'_>, id: NodeId) -> Member {
             (Some(_), Some(peer)) if !peer.is_voter => Role::VoterWithNewDisk,
             (Some(_), _) => Role::Voter,
         },
-        // An older release publishes only its list of voters.
+        // The stored record of a stopped node may have only its list of voters.
         was_voter: options
             .is_some_and(|options| options.is_voter.unwrap_or(options.voters.contains_key(&id))),
         connection: match connected {

@@ -22,7 +22,7 @@ pub(super) struct Inputs<'a> {
     pub running: BTreeSet<NodeId>,
     /// The nodes that have published a broker's options, but have no registration. They need not be running.
     pub unregistered: BTreeSet<NodeId>,
-    /// The options of the running nodes. Nodes of older releases are missing.
+    /// The options of the running nodes.
     pub nodes: BTreeMap<NodeId, NodeOptions>,
 }
 

@@ -35,7 +35,6 @@ pub(super) fn compare(inputs: &Inputs<'_>) -> impl Iterator<Item = Difference> {
     found.into_iter().flatten()
 }
 
-/// Nodes of older releases publish no value.
 fn nodes_with(inputs: &Inputs<'_>, option: &str, value: &str) -> BTreeSet<NodeId> {
     let all = inputs.nodes.iter();
     all.filter(|(_, options)| options.values.get(option).is_some_and(|own| own == value))

@@ -6,9 +6,8 @@ use super::comparison::nodes;
 use super::node_options::NodeOptions;
 use dohle_base::config::scope::Values;
 use dohle_base::types::NodeId;
+use dohle_controller::configs::previous_release::RELEASE;
 use dohle_explain::options::{Difference, Subject};
-
-pub(super) const RELEASE: &str = "release";
 
 /// The entries for `NodeOptions::values`. The previous release looks for a node's options there, and abbreviates the replica selector.
 pub(super) fn published(named: &Values) -> Values {
@@ -21,9 +20,9 @@ pub(super) fn published(named: &Values) -> Values {
 pub(super) fn compare(options: &BTreeMap<NodeId, NodeOptions>) -> Option<Difference> {
     let mut by_release: BTreeMap<&str, BTreeSet<NodeId>> = BTreeMap::new();
     for (id, own) in options {
-        let release = own.values.get(RELEASE).map(String::as_str);
-        let release = release.unwrap_or("an earlier release");
-        by_release.entry(release).or_default().insert(*id);
+        if let Some(release) = own.values.get(RELEASE) {
+            by_release.entry(release).or_default().insert(*id);
+        }
     }
     let evidence = by_release
         .iter()

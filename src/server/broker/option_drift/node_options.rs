@@ -11,16 +11,16 @@ use super::omissions::Setup;
 use super::{credentials, mixed_releases};
 use crate::registration::is_broker;
 use dohle_base::cold::CollectMap;
-use dohle_base::config::BrokerConfig;
 use dohle_base::config::broker::absolute;
 use dohle_base::config::scope::{self, Values};
+use dohle_base::config::{BrokerConfig, HostPort};
 use dohle_base::types::{NodeId, TopicId};
 use dohle_controller::MetadataImage;
 use dohle_service::records::{OpaqueRecord, ServiceRecord};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct NodeOptions {
-    /// Identifies the process. A later process of an older release leaves the record unchanged.
+    /// Identifies the process.
     #[n(0)]
     process: u64,
     #[n(1)]
@@ -83,10 +83,7 @@ fn process(incarnation: Uuid) -> u64 {
 
 /// Formats an address as in `ensemble.voters`.
 pub(super) fn address(host: &str, port: u16) -> String {
-    match host.trim_matches(['[', ']']) {
-        host if host.contains(':') => format!("[{host}]:{port}"),
-        host => format!("{host}:{port}"),
-    }
+    HostPort::new(host, port).to_string()
 }
 
 impl NodeOptions {

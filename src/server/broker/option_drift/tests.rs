@@ -503,14 +503,14 @@ fn a_rolling_restart_that_omitted_a_broker_is_reported() {
 fn mixed_releases_are_reported() {
     let current = NodeOptions::of(&config(""), Uuid::nil());
     let mut older = current.clone();
-    older.values.remove(mixed_releases::RELEASE);
+    older.values.insert("release".into(), "0.0.1".into());
     let compare = |second: &NodeOptions| {
         let nodes = [(NodeId(1), current.clone()), (NodeId(2), second.clone())];
         mixed_releases::compare(&nodes.into())
     };
     assert_eq!(compare(&current), None);
     let evidence = compare(&older).unwrap().evidence;
-    assert_eq!(evidence[1], "an earlier release on node 2");
+    assert_eq!(evidence[0], "0.0.1 on node 2");
 }
 
 #[test]

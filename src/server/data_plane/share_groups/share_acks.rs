@@ -47,10 +47,8 @@ pub(crate) struct AckSender<'a> {
     pub(crate) renews: bool,
 }
 
-/// Share groups need support on all nodes, since any of them may become a group's next coordinator.
 pub fn is_enabled(ctx: &RequestContext) -> bool {
-    let image = ctx.node.metadata();
-    image.feature(SHARE_VERSION) > 0 && image.serves_share_groups()
+    ctx.node.metadata().feature(SHARE_VERSION) > 0
 }
 
 /// Checks the permission on the group, and validates the group and member ids.

@@ -67,7 +67,7 @@ pub fn remember_users(config: &BrokerConfig) -> io::Result<()> {
 /// Whether a login decides what a Kafka client may do, and the HTTP listener has no barrier of its own.
 fn is_guarded(config: &BrokerConfig) -> bool {
     let requires_certificate = config.http_tls && needs_certificate(config, PAGES);
-    // In earlier releases, `ssl.client.auth` made the HTTP listener require a certificate, regardless of the Kafka listeners.
+    // An operator who requires certificates with `ssl.client.auth` does not expect an open HTTP listener.
     let required_by_default = config.http_tls && config.ssl_client_auth == ClientAuth::Required;
     authorizer(config).is_on()
         || !requires_certificate && (required_by_default || config.knows_its_clients())

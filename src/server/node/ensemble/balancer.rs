@@ -91,7 +91,7 @@ async fn run_elections(node: &Arc<Node>, elections_due: &AtomicBool) {
 
 impl Elector {
     /// Moves leadership and ISR membership away from impaired disks. The controller already does so when a disk is reported as impaired. This check
-    /// covers later changes: new partitions, replicas that catch up, and reports that a controller of an earlier release received.
+    /// covers later changes: new partitions, and replicas that catch up.
     async fn avoid_impaired_disks(&self) {
         let image = self.node.metadata();
         if !disk_health::any_impaired(&image) {

@@ -13,7 +13,6 @@ use dohle_controller::MetadataImage;
 use dohle_controller::configs::quorum::contradiction;
 use dohle_controller::quorum::MEMBERS_TO_CONFIRM;
 use dohle_controller::records::ConfigResourceType::Topic;
-use dohle_controller::releases::ReleaseObstacle;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
 use dohle_explain::slow_replicas::{DiskSpeed, LeaderlessSet, Report};
 use dohle_partition_driver::partition::Partition;
@@ -84,7 +83,6 @@ pub fn report(node: &Node, topic: &str, is_visible: impl Fn(&str) -> bool) -> Re
         });
     let delays_writes =
         config.log_durable_acks && image.broker(node.id).is_some_and(|broker| !broker.observes);
-    let release = release_obstacle(node);
     let mut report = lags(&partitions);
     // A fenced member stays in its quorum sets, but is reported as down.
     report.lags.retain(|id, _| image.is_active(NodeId(*id)));
@@ -95,7 +93,7 @@ pub fn report(node: &Node, topic: &str, is_visible: impl Fn(&str) -> bool) -> Re
     }
     let mut obstacles = BTreeMap::<String, Vec<&str>>::new();
     for topic in &topics {
-        if let Some(reason) = topic_obstacle(&image, &config, topic, release) {
+        if let Some(reason) = topic_obstacle(&image, &config, topic) {
             obstacles.entry(reason).or_default().push(&topic.name);
         }
     }
@@ -137,30 +135,11 @@ fn leaderless_set(image: &MetadataImage, state: &PartitionState) -> Option<Leade
     })
 }
 
-fn release_obstacle(node: &Node) -> Option<ReleaseObstacle> {
-    let broker = node.metadata().too_old_for_quorum_acks();
-    broker
-        .map(ReleaseObstacle::Older)
-        .or_else(|| node.metadata.release_obstacle())
-}
-
-fn obstacle(
-    release: Option<ReleaseObstacle>,
-    broker: &BrokerConfig,
-    own: &ConfigOverrides,
-) -> Option<String> {
-    match release {
-        Some(release) => Some(release.to_string()),
-        None => contradiction(broker, own).map(str::to_owned),
-    }
-}
-
 /// A topic that only inherits the option may opt out with its own configs or its replication factor.
 fn topic_obstacle(
     image: &MetadataImage,
     broker: &BrokerConfig,
     topic: &TopicImage,
-    release: Option<ReleaseObstacle>,
 ) -> Option<String> {
     let own = image.configs(Topic, &topic.name);
     if !is_requested(broker, own) {
@@ -179,15 +158,15 @@ fn topic_obstacle(
         || config.unclean_leader_election_enable
             && own.contains_key("unclean.leader.election.enable")
         || minimum < 2 && own.contains_key("min.insync.replicas");
-    obstacle(release, broker, own).filter(|_| is_explicit || !opts_out)
+    let reason = contradiction(broker, own).filter(|_| is_explicit || !opts_out);
+    reason.map(str::to_owned)
 }
 
-/// A node starts nevertheless, because the obstacle may be temporary, or topics may override it.
+/// A node starts nevertheless, because topics may override the options.
 pub fn warn_if_default_is_unused(node: &Node) {
     let config = node.config();
-    let release = release_obstacle(node).filter(ReleaseObstacle::is_certain);
     if config.log_quorum_acks
-        && let Some(reason) = obstacle(release, &config, &ConfigOverrides::new())
+        && let Some(reason) = contradiction(&config, &ConfigOverrides::new())
     {
         dohle_base::warn!(%reason, "log.quorum.acks has no effect on topics with default options");
     }

@@ -55,7 +55,6 @@ dohle_base::topic_options! {
     with Handling {
         title: "frozen topics",
         position: 100,
-        metadata_format: 1,
         is_mirrored: false,
         audits_values: true,
     };

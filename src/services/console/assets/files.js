@@ -5,6 +5,7 @@
 import { grouped } from "./live.js";
 
 const BYTES = "bytes";
+const BYTE_ORDER_MARKS = { "255,254": "utf-16le", "254,255": "utf-16be" };
 // Text has no control characters other than whitespace and the escape character of colored logs.
 // oxlint-disable-next-line no-control-regex
 const BINARY = /[\x00-\x08\x0e-\x1a\x1c-\x1f]/;
@@ -19,12 +20,9 @@ const decode = (bytes, encoding) => {
   }
 };
 
-// Without a byte order mark, UTF-16 is recognized by its ASCII characters, which each have one zero byte.
-const detectEncoding = (bytes) => {
-  const zeros = (parity) => bytes.filter((byte, index) => byte === 0 && index % 2 === parity && bytes[index ^ 1] < 0x80).length;
-  const isUtf16 = (mark, parity) => (bytes[0] === mark[0] && bytes[1] === mark[1]) || (bytes.length > 4 && zeros(parity) > bytes.length / 4);
-  const candidates = ["utf-8", isUtf16([0xff, 0xfe], 1) && "utf-16le", isUtf16([0xfe, 0xff], 0) && "utf-16be"];
-  return candidates.find((encoding) => encoding && decode(bytes, encoding) !== null) ?? BYTES;
+const encodingOf = (bytes) => {
+  const encoding = BYTE_ORDER_MARKS[bytes.subarray(0, 2).join()] ?? "utf-8";
+  return decode(bytes, encoding) === null ? BYTES : encoding;
 };
 
 const parseJson = (text) => {
@@ -60,8 +58,7 @@ const asText = (original, encoding) => {
 
 const asBytes = (bytes) => {
   const value = btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
-  const mayBeText = decode(bytes, "utf-8") === null && decode(bytes, "windows-1252") !== null;
-  const hint = mayBeText ? ". The file is not UTF-8; if it is text, choose its encoding" : "";
+  const hint = encodingOf(bytes) === BYTES ? ". If the file is text, choose its encoding" : "";
   return { value, content: "", format: "base64", message: `${grouped(bytes.length)} exact bytes, shown as Base64${hint}` };
 };
 
@@ -94,7 +91,7 @@ const setUp = (picker) => {
     const maxBytes = Number(picker.dataset.maxBytes);
     if (chosen.size > maxBytes) throw new Error(`it exceeds ${grouped(maxBytes)} bytes; use dohle produce instead`);
     file = { name: chosen.name, bytes: new Uint8Array(await chosen.arrayBuffer()) };
-    encoding.value = detectEncoding(file.bytes);
+    encoding.value = encodingOf(file.bytes);
     encoding.closest("label").hidden = false;
     fill();
   };

@@ -152,7 +152,6 @@ impl State {
         let has_changed = self.settings.replace(settings.clone()).as_ref() != Some(settings);
         if has_changed {
             self.verified.clear();
-            self.upserts.earlier_brokers.clear();
         }
         self.last_records_ms.get_or_insert(now_ms);
         // The range check also covers a clock that has been set back.

@@ -6,9 +6,9 @@ use dohle_base::cold::{CollectMap, join_all};
 
 use crate::environment::Workers;
 use crate::error::{ErrorKind, Result, TableError};
-use crate::inspection;
 use crate::job::{Job, JobOutput};
-use crate::key_changes::KeyFormat;
+use crate::migrate::KeyFormat;
+use crate::migrate::inspection;
 use crate::progress::{Progress, Staged};
 use crate::row_index::View;
 use crate::rows::{Mode, evolve};
@@ -25,8 +25,6 @@ const JOB_DURATION_MS: (i64, i64) = (3000, 10_000);
 pub(crate) type Assignment = BTreeMap<i32, Vec<i32>>;
 
 /// A failed job gives an output with only an error, so the other partitions continue.
-///
-/// All jobs of a round must use one key format, so they run again if they reveal that a leader runs another release than expected.
 pub(crate) async fn run_jobs(
     table: &Table<'_>,
     workers: &dyn Workers,
@@ -34,29 +32,15 @@ pub(crate) async fn run_jobs(
     jobs_per_broker: usize,
     upserts: &mut Upserts,
 ) -> Result<Vec<JobOutput>> {
-    for _ in 0..MAX_ATTEMPTS {
-        let (format, mut outputs) = (upserts.format(), Vec::new());
-        for (broker, outcome) in
-            send_jobs(table, workers, assignment, jobs_per_broker, format).await?
-        {
-            match &outcome {
-                Ok(output) if output.keys.is_none() => _ = upserts.earlier_brokers.insert(broker),
-                Ok(_) => _ = upserts.earlier_brokers.remove(&broker),
-                Err(_) => {}
-            }
-            outputs.push(outcome.unwrap_or_else(|error| JobOutput {
-                error: Some(on_broker(broker, error)),
-                ..JobOutput::default()
-            }));
-        }
-        if upserts.format() == format {
-            upserts.on_jobs(&table.progress, &outputs);
-            return Ok(outputs);
-        }
+    let mut outputs = Vec::new();
+    for (broker, outcome) in send_jobs(table, workers, assignment, jobs_per_broker).await? {
+        outputs.push(outcome.unwrap_or_else(|error| JobOutput {
+            error: Some(on_broker(broker, error)),
+            ..JobOutput::default()
+        }));
     }
-    Err(TableError::unavailable(
-        "the releases of the partition leaders keep changing",
-    ))
+    upserts.on_jobs(&table.progress, &outputs);
+    Ok(outputs)
 }
 
 async fn send_jobs(
@@ -64,7 +48,6 @@ async fn send_jobs(
     workers: &dyn Workers,
     assignment: &Assignment,
     jobs_per_broker: usize,
-    key_format: KeyFormat,
 ) -> Result<Vec<(i32, Result<JobOutput>)>> {
     let (metadata, settings) = (table.metadata(), table.settings);
     let template = Job {
@@ -74,7 +57,7 @@ async fn send_jobs(
         spec: metadata.spec()?.clone(),
         mode: table.progress.mode,
         value_format: settings.value_format,
-        key_format,
+        key_format: KeyFormat::Decoded,
         partition_counts: table.progress.partition_counts(settings.leaders.len()),
         inspects: inspection::is_due(&table.progress),
         partitions: Vec::new(),
@@ -139,7 +122,7 @@ fn advance(table: &Table<'_>, outputs: &[JobOutput]) -> Progress {
     let mut files = Vec::new();
     for output in outputs {
         progress.positions.extend(output.positions.iter().copied());
-        // The jobs of earlier releases return no epochs, and the stored ones would be stale.
+        // If a job returns no epochs, the stored ones are stale.
         for (partition, _) in &output.positions {
             progress.epochs.remove(partition);
         }

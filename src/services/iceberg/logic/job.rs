@@ -14,8 +14,9 @@ use crate::environment::{Batches, Host, Read, Source, Store};
 use crate::epochs::{LogEpochs, Relocation, TableEpochs};
 use crate::error::{ErrorKind, Result, TableError};
 use crate::files::{Destination, FILE_ENTRY_BYTES, FileWriter};
-use crate::key_changes::{self, KeyFormat};
+use crate::key_changes;
 use crate::key_recorder::{KeyRecorder, KeySummary, is_change_event};
+use crate::migrate::KeyFormat;
 use crate::names::Names;
 use crate::progress::{Gap, GapCause, Position};
 use crate::restores::{Missed, Refill};
@@ -35,7 +36,6 @@ const MAX_LEADING_TOMBSTONES: u64 = 100_000;
 /// Reaches past transaction markers and records without a key.
 const INSPECTED_OFFSETS: i64 = 100;
 const MAX_REASON_CHARS: usize = 300;
-const UNAPPLIED_TRUNCATE: &str = "Debezium truncate events are not applied until all brokers are upgraded; the table keeps its rows";
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Job {
@@ -46,6 +46,7 @@ pub struct Job {
     /// Without a mode, the job writes nothing, and proposes one.
     pub(crate) mode: Option<Mode>,
     pub(crate) value_format: ValueFormat,
+    /// Always `Decoded`. See `KeyFormat`.
     #[serde(default)]
     pub(crate) key_format: KeyFormat,
     /// See `Progress::partition_counts`.
@@ -82,7 +83,7 @@ pub struct JobOutput {
     pub files: Vec<DataFile>,
     /// The path of the key changes. Their file numbers are indexes of `files`.
     pub(crate) key_changes: Option<String>,
-    /// `None` from a release that ignores `Job::key_format`.
+    /// `None` if the job has failed.
     #[serde(default)]
     pub(crate) keys: Option<KeySummary>,
     /// The table stores bytes, although the fallback registry has the topic's schema.
@@ -186,9 +187,7 @@ pub async fn run(
     output.keys = Some(summary);
     if !changes.is_empty() {
         let path = job.names.key_changes(host.random());
-        store
-            .put(&path, key_changes::encode(changes, job.key_format))
-            .await?;
+        store.put(&path, key_changes::encode(changes)).await?;
         output.key_changes = Some(path);
     }
     Ok(output)
@@ -223,7 +222,6 @@ async fn converter_settings(
             ValueFormat::Latest => Some(source.latest_schema().await?),
             _ => None,
         },
-        starts_with_embedded: job.key_format == KeyFormat::Decoded,
     };
     Ok((settings, has_unused_schema))
 }
@@ -587,9 +585,6 @@ impl Work<'_> {
             Outcome::NeedsSchema(id) => return Err(Pause::Schema(id)),
             Outcome::NeedsColumns(columns) => return Err(Pause::Columns(columns)),
             Outcome::Bad(reason) => Err(reason),
-            Outcome::Truncate if self.job.key_format == KeyFormat::Bytes => {
-                Err(UNAPPLIED_TRUNCATE.to_owned())
-            }
             Outcome::Truncate => {
                 self.keys.on_truncate(record, event);
                 return Ok(());

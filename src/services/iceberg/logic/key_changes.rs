@@ -1,16 +1,15 @@
 //! The temporary file in which a job lists the keys that it has written or deleted.
 //!
-//! An entry has a key hash and a prefix of the encoded `KeyState`, in little-endian order. Entries are sorted by key, and those of one
+//! An entry has a key hash and the encoded `KeyState`, in little-endian order. Entries are sorted by key, and those of one
 //! partition by offset. The file ends with a checksum.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use serde::{Deserialize, Serialize};
 use siphasher::sip128::SipHasher13;
 
 use crate::environment::{IndexValue, KeyHash, RowId, Store};
 use crate::error::{Result, TableError};
 use crate::key_order::Stamp;
-use crate::rows::{DecodedKey, ValueFormat};
+use crate::rows::DecodedKey;
 
 pub(crate) type KeyChange = (KeyHash, KeyState);
 
@@ -19,40 +18,15 @@ const TOMBSTONE: RowId = RowId {
     position: 0,
 };
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum KeyFormat {
-    /// Format 1, which all releases know: the hash covers the partition and the key's bytes, and the state has only the row.
-    #[default]
-    Bytes,
-    /// Format 2: the hash covers the decoded key, and the state is complete.
-    Decoded,
-}
+const ENTRY_BYTES: usize = size_of::<KeyHash>() + size_of::<IndexValue>();
 
-impl KeyFormat {
-    pub(crate) fn decodes(self, value_format: ValueFormat) -> bool {
-        self == Self::Decoded && value_format != ValueFormat::Bytes
-    }
-
-    /// The key's hash and its `KeyState::encoding`.
-    pub(crate) fn identify(
-        self,
-        partition: i32,
-        key: &[u8],
-        decoded: Option<&DecodedKey>,
-    ) -> (KeyHash, u32) {
-        let of_bytes = key_hash(if self == Self::Bytes { partition } else { 0 }, key);
-        (
-            decoded.map_or(of_bytes, |decoded| key_hash(-1, &decoded.identity)),
-            of_bytes as u32 >> 1,
-        )
-    }
-
-    fn state_bytes(self) -> usize {
-        match self {
-            Self::Bytes => 8,
-            Self::Decoded => size_of::<IndexValue>(),
-        }
-    }
+/// The key's hash and its `KeyState::encoding`.
+pub(crate) fn identify(key: &[u8], decoded: Option<&DecodedKey>) -> (KeyHash, u32) {
+    let of_bytes = key_hash(0, key);
+    (
+        decoded.map_or(of_bytes, |decoded| key_hash(-1, &decoded.identity)),
+        of_bytes as u32 >> 1,
+    )
 }
 
 /// The effect of one record on its key.
@@ -135,38 +109,30 @@ pub(crate) fn sort(changes: &mut [KeyChange]) {
 }
 
 /// The changes of each key must be in offset order.
-pub(crate) fn encode(mut changes: Vec<KeyChange>, format: KeyFormat) -> Bytes {
+pub(crate) fn encode(mut changes: Vec<KeyChange>) -> Bytes {
     sort(&mut changes);
-    let mut data =
-        Vec::with_capacity((changes.len() + 1) * (size_of::<KeyHash>() + format.state_bytes()));
+    let mut data = Vec::with_capacity((changes.len() + 1) * ENTRY_BYTES);
     for (key, state) in changes {
         data.put_u128_le(key);
-        data.put_slice(state.encode().split_at(format.state_bytes()).0);
+        data.put_slice(&state.encode());
     }
     data.put_u128_le(key_hash(0, &data));
     data.into()
 }
 
-pub(crate) async fn read(
-    store: &dyn Store,
-    path: &str,
-    format: KeyFormat,
-) -> Result<Vec<KeyChange>> {
-    decode(&store.get(path).await?, format)
-        .ok_or_else(|| TableError::unreadable(path, "checksum mismatch"))
+pub(crate) async fn read(store: &dyn Store, path: &str) -> Result<Vec<KeyChange>> {
+    decode(&store.get(path).await?).ok_or_else(|| TableError::unreadable(path, "checksum mismatch"))
 }
 
-fn decode(data: &[u8], format: KeyFormat) -> Option<Vec<KeyChange>> {
+fn decode(data: &[u8]) -> Option<Vec<KeyChange>> {
     let (entries, _) = data
         .split_last_chunk()
         .filter(|(entries, checksum)| key_hash(0, entries) == u128::from_le_bytes(**checksum))?;
-    let changes = entries
-        .chunks_exact(size_of::<KeyHash>() + format.state_bytes())
-        .map(|mut entry| {
-            let (key, mut state) = (entry.get_u128_le(), [0; size_of::<IndexValue>()]);
-            state.as_mut_slice().put_slice(entry);
-            (key, KeyState::decode(&state))
-        });
+    let changes = entries.chunks_exact(ENTRY_BYTES).map(|mut entry| {
+        let (key, mut state) = (entry.get_u128_le(), [0; size_of::<IndexValue>()]);
+        state.as_mut_slice().put_slice(entry);
+        (key, KeyState::decode(&state))
+    });
     Some(changes.collect())
 }
 
@@ -185,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn format_2_keeps_the_whole_state() {
+    fn an_entry_keeps_the_whole_state() {
         let stamp = Stamp {
             partition: 5,
             offset: 6,
@@ -201,42 +167,17 @@ mod tests {
                 ..row()
             },
         )];
-        let data = encode(changes.clone(), KeyFormat::Decoded);
+        let data = encode(changes.clone());
         assert_eq!(
             Vec::from_iter(data[16..56].iter().copied().step_by(4)),
             [3, 4, 5, 6, 0, 7, 0, 8, 0, 9]
         );
-        assert_eq!(decode(&data, KeyFormat::Decoded), Some(changes));
-    }
-
-    #[test]
-    fn the_bytes_are_the_same_in_all_releases() {
-        let key = KeyFormat::Bytes.identify(7, b"key", None).0;
-        let data = encode(
-            vec![(key, row()), (1, row()), (1, KeyState::default())],
-            KeyFormat::Bytes,
-        );
-        let entries: Vec<String> = data.chunks(24).map(hex::encode).collect();
-        let expected = [
-            "010000000000000000000000000000000300000004000000",
-            "01000000000000000000000000000000ffffffff00000000",
-            "7b0e6c8edcfb8f0bc41bfdc13ff74b510300000004000000",
-            "1c776c49450d510c5f27c0ce6c7213d4",
-        ];
-        assert_eq!(entries, expected);
-        assert_eq!(
-            decode(&data, KeyFormat::Bytes).unwrap(),
-            [(1, row()), (1, KeyState::default()), (key, row())]
-        );
+        assert_eq!(decode(&data), Some(changes));
     }
 
     #[test]
     fn damage_and_truncation_are_detected() {
-        let data = encode(
-            vec![(1, row()), (2, KeyState::default())],
-            KeyFormat::Decoded,
-        );
-        let decode = |data: &[u8]| decode(data, KeyFormat::Decoded);
+        let data = encode(vec![(1, row()), (2, KeyState::default())]);
         for index in 0..data.len() {
             let mut damaged = data.to_vec();
             damaged[index] ^= 1;

@@ -10,11 +10,13 @@ use serde::{Deserialize, Serialize};
 use crate::drift::{Drifts, PLACEHOLDERS};
 use crate::environment::{Batches, Host, KeyPartitioner, RowId};
 use crate::job::Job;
-use crate::key_changes::{KeyChange, KeyFormat, KeyState, max_changes};
+use crate::key_changes::{KeyChange, KeyState, identify, max_changes};
 use crate::key_encodings::KeySamples;
 use crate::key_order::Stamp;
 use crate::key_survey::KeySurvey;
-use crate::rows::{DecodedKey, Event, KeyDecoder, Record, SchemaId, SourceColumn, header};
+use crate::rows::{
+    DecodedKey, Event, KeyDecoder, Record, SchemaId, SourceColumn, ValueFormat, header,
+};
 use crate::source_table::{Layout, Sources, Span};
 
 /// A job ends early when it reaches one of these.
@@ -42,7 +44,6 @@ pub(crate) struct KeySummary {
 type Columns = Option<Arc<[SourceColumn]>>;
 
 pub(crate) struct KeyRecorder {
-    format: KeyFormat,
     decodes: bool,
     partitioners: &'static [KeyPartitioner],
     partition_counts: Vec<i32>,
@@ -73,8 +74,7 @@ pub(crate) fn is_change_event(event: &Event, key: Option<&DecodedKey>) -> bool {
 impl KeyRecorder {
     pub(crate) fn new(job: &Job, host: &dyn Host) -> Self {
         Self {
-            format: job.key_format,
-            decodes: job.key_format.decodes(job.value_format),
+            decodes: job.value_format != ValueFormat::Bytes,
             partitioners: host.partitioners(),
             partition_counts: job.partition_counts.clone(),
             decoder: KeyDecoder::new(&job.schema),
@@ -106,17 +106,13 @@ impl KeyRecorder {
         written: Option<(RowId, bool)>,
     ) {
         let (bytes, mut stamp) = (record.key.unwrap_or_default(), stamp(record, event));
-        let (key, encoding) = self.format.identify(record.partition, bytes, decoded);
-        let (survey, compares_bytes) = (&mut self.summary.survey, self.format == KeyFormat::Bytes);
-        survey.add_placement(
+        let (key, encoding) = identify(bytes, decoded);
+        self.summary.survey.add_placement(
             self.partitioners,
             &self.partition_counts,
             bytes,
             record.partition,
         );
-        if compares_bytes {
-            survey.add_schema(self.decoder.schema_bytes(bytes));
-        }
         self.summary
             .samples
             .add(bytes, header(record, KEY_HEADER), record.timestamp_ms);
@@ -137,7 +133,7 @@ impl KeyRecorder {
             },
         ));
         self.summary.deletes += u64::from(row.is_none());
-        if event.has_placeholder_in_text || compares_bytes && is_partial == Some(true) {
+        if event.has_placeholder_in_text {
             self.summary
                 .drifts
                 .add_row(PLACEHOLDERS, stamp.timestamp_ms);
@@ -243,22 +239,13 @@ impl KeyRecorder {
     }
 
     pub(crate) fn finish(self) -> (Vec<KeyChange>, KeySummary) {
-        let summary = match self.format {
-            // Layouts depend on decoded keys.
-            KeyFormat::Bytes => KeySummary {
-                layouts: Vec::new(),
-                spans: Vec::new(),
-                ..self.summary
-            },
-            KeyFormat::Decoded => self.summary,
-        };
         let (changes, lookups) = (self.changes.len(), self.decoder.lookups);
         (
             self.changes,
             KeySummary {
                 changes,
                 lookups,
-                ..summary
+                ..self.summary
             },
         )
     }

@@ -1,7 +1,7 @@
 //! File names. Each identifies its table and the round in which the file was written, which is the only round that can commit it.
 //!
 //! The table buckets of SeaweedFS before 4.30 accept manifests and manifest lists only under the names that Iceberg's Java library uses. Those names
-//! therefore identify the table by the first half of their UUID. All other names contain the *tag*, as all names of earlier releases do.
+//! therefore identify the table by the first half of their UUID. All other names contain the *tag*.
 
 use serde::{Deserialize, Serialize};
 

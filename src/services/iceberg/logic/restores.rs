@@ -1,7 +1,7 @@
 //! Continues a table in a restored topic, and finds the restored records that the table lacks.
 //!
-//! A range of offsets is *missed* only if the table certainly has no row of it, so adding its records repeats no row. Earlier releases drop this
-//! state with their next commit, and the table then keeps its gaps. An upsert table has no missed ranges, because an old record would replace a newer row.
+//! A range of offsets is *missed* only if the table certainly has no row of it, so adding its records repeats no row. A table without this
+//! state keeps its gaps. An upsert table has no missed ranges, because an old record would replace a newer row.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -11,7 +11,7 @@ use crate::environment::{KeyHash, KeyIndex, RowId, Workers};
 use crate::error::{ErrorKind, Result, TableError};
 use crate::files::FileReader;
 use crate::inventory::{Inventory, LiveFile};
-use crate::key_changes::{self, KeyChange, KeyFormat, KeyState, max_changes};
+use crate::key_changes::{self, KeyChange, KeyState, max_changes};
 use crate::key_encodings::KeySamples;
 use crate::key_order::Stamp;
 use crate::key_survey::KeySurvey;
@@ -29,7 +29,6 @@ const MAX_LOOKUPS: usize = 1024;
 /// The rules by which records have the same key. An index is valid for one scheme.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Scheme {
-    pub format: KeyFormat,
     pub decodes: bool,
     pub decodes_ids: bool,
     pub is_per_partition: bool,
@@ -37,16 +36,9 @@ pub(crate) struct Scheme {
 
 impl Scheme {
     pub(crate) fn apply(self, (key, state): KeyChange) -> KeyChange {
-        match self.format {
-            KeyFormat::Bytes => (
-                key,
-                KeyState {
-                    row: state.row,
-                    ..KeyState::default()
-                },
-            ),
-            _ if self.is_per_partition => (key.wrapping_add(state.stamp.partition as u128), state),
-            _ => (key, state),
+        match self.is_per_partition {
+            true => (key.wrapping_add(state.stamp.partition as u128), state),
+            false => (key, state),
         }
     }
 }
@@ -242,9 +234,9 @@ impl RowIndex {
                 continue;
             }
             let _permit = view.table.host.permit().await;
-            match key_changes::read(view.table.store(), path, KeyFormat::Decoded).await {
+            match key_changes::read(view.table.store(), path).await {
                 Ok(changes) => self.add_deletes(view.inventory, &changes)?,
-                // Another engine or an earlier release sees the file as an orphan.
+                // Another engine sees the file as an orphan.
                 Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Invalid) => {
                     self.lacks_deletes = true
                 }
@@ -413,7 +405,7 @@ impl<'a> KeyReader<'a> {
                 );
                 self.survey.add_schema(self.decoder.schema_bytes(&bytes));
                 self.samples.add(&bytes, None, stamp.timestamp_ms);
-                let (key, encoding) = self.identify(stamp.partition, &bytes).await?;
+                let (key, encoding) = self.identify(&bytes).await?;
                 let row = Some(RowId {
                     file: self.number,
                     position,
@@ -433,7 +425,7 @@ impl<'a> KeyReader<'a> {
         Ok((!rows.is_empty()).then_some(rows))
     }
 
-    async fn identify(&mut self, partition: i32, key: &[u8]) -> Result<(KeyHash, u32)> {
+    async fn identify(&mut self, key: &[u8]) -> Result<(KeyHash, u32)> {
         loop {
             let decoded = if self.scheme.decodes {
                 self.decoder.decode(key)
@@ -441,12 +433,7 @@ impl<'a> KeyReader<'a> {
                 Ok(None)
             };
             match decoded {
-                Ok(decoded) => {
-                    return Ok(self
-                        .scheme
-                        .format
-                        .identify(partition, key, decoded.as_ref()));
-                }
+                Ok(decoded) => return Ok(key_changes::identify(key, decoded.as_ref())),
                 Err(id) => self
                     .decoder
                     .add_schema(id, self.view.workers.schema(id).await?),

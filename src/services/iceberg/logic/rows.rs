@@ -77,8 +77,6 @@ pub struct Settings {
     pub has_value_subject: bool,
     /// The schema of values that name none.
     pub latest: Option<SchemaId>,
-    /// Whether an embedded schema may give a table its first columns. Earlier releases cannot fill them.
-    pub starts_with_embedded: bool,
 }
 
 #[derive(Debug, PartialEq)]

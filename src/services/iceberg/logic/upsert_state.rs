@@ -1,12 +1,12 @@
-//! The part of a table's progress that only upserts need. Earlier releases ignore it, and drop it with their next commit.
+//! The part of a table's progress that only upserts need. If a commit lacks it, `migrate` reports the consequences.
 
 use serde::{Deserialize, Serialize};
 
 use crate::drift::Drifts;
 use crate::job::JobOutput;
-use crate::key_changes::KeyFormat;
 use crate::key_encodings::KeyEncodings;
 use crate::key_order::Stamp;
+use crate::migrate::KeyFormat;
 use crate::source_table::SourceTable;
 
 pub(crate) const MAX_KEPT_DELETES: usize = 128;

@@ -4,20 +4,19 @@
 //! in any order, so the index also remembers deletes, and a late row is deleted in the commit that adds it.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::drift::{DriftSearch, Drifts, PLACEHOLDERS};
-use crate::earlier_releases::{ADDED_PARTITIONS, EarlierCommit};
 use crate::environment::RowId;
 use crate::error::Result;
-use crate::inspection::Inspection;
 use crate::inventory::{Inventory, PartitionKey};
 use crate::job::JobOutput;
-use crate::key_changes::{self, KeyChange, KeyFormat, KeyState, max_changes};
+use crate::key_changes::{self, KeyChange, KeyState, max_changes};
 use crate::key_encodings::KeySamples;
 use crate::key_order::{Stamp, newest_first};
-use crate::key_survey::KeySurvey;
+use crate::migrate::inspection::Inspection;
+use crate::migrate::{ADDED_PARTITIONS, note_earlier_rules};
 use crate::placeholders::{self, PartialRow};
 use crate::position_deletes::{self, Deletes, Positions};
 use crate::progress::Progress;
@@ -44,8 +43,6 @@ pub(crate) struct Upserts {
     search: DriftSearch,
     inspection: Inspection,
     samples: KeySamples,
-    /// The leaders whose release writes only `KeyFormat::Bytes`.
-    pub earlier_brokers: BTreeSet<i32>,
 }
 
 /// The jobs of one round.
@@ -73,13 +70,6 @@ fn is_scope_inferred(table: &Table<'_>, state: &UpsertState) -> bool {
 }
 
 impl Upserts {
-    pub(crate) fn format(&self) -> KeyFormat {
-        match self.earlier_brokers.is_empty() {
-            true => KeyFormat::Decoded,
-            false => KeyFormat::Bytes,
-        }
-    }
-
     /// Keeps the jobs' observations of keys, because a round without new records commits nothing.
     pub(crate) fn on_jobs(&mut self, progress: &Progress, outputs: &[JobOutput]) {
         if progress.mode.is_none() {
@@ -144,18 +134,16 @@ impl Upserts {
         view: View<'_>,
         state: &UpsertState,
     ) -> Result<&mut RowIndex> {
-        let (table, format) = (view.table, self.format());
+        let table = view.table;
         let is_inferred = is_scope_inferred(table, state);
         if view.inventory.files.is_empty() {
             self.shared_keys = None;
         }
         loop {
             let scheme = Scheme {
-                format,
-                decodes: format.decodes(table.settings.value_format),
+                decodes: table.settings.value_format != ValueFormat::Bytes,
                 decodes_ids: decodes_key_ids(table.metadata().schema()?),
-                is_per_partition: format == KeyFormat::Bytes
-                    || table.settings.key_scope == Some(KeyScope::Partition)
+                is_per_partition: table.settings.key_scope == Some(KeyScope::Partition)
                     || is_inferred && state.shared_keys.or(self.shared_keys).is_some(),
             };
             self.index.take_if(|index| !index.is_usable(view, scheme));
@@ -229,9 +217,9 @@ impl Upserts {
             .any(|output| output.key_changes.is_some())
         {
             survey.add_all(self.inspection.keys);
-            note_earlier_rules(view, scheme.format, survey, progress)?;
-            progress.upserts.is_inspected = scheme.format == KeyFormat::Decoded
-                && self.inspection.remaining(table, view.inventory).is_empty();
+            note_earlier_rules(view, survey, progress)?;
+            progress.upserts.is_inspected =
+                self.inspection.remaining(table, view.inventory).is_empty();
         }
         resolution.write_deletes(change).await
     }
@@ -287,34 +275,6 @@ impl Upserts {
     }
 }
 
-/// Adds the drifts of this commit if it compares bytes, or else those of the previous commit if that one did.
-fn note_earlier_rules(
-    view: View<'_>,
-    format: KeyFormat,
-    keys: KeySurvey,
-    progress: &mut Progress,
-) -> Result<()> {
-    let table = view.table;
-    let previous = std::mem::replace(&mut progress.upserts.format, format);
-    let (committed, at_ms) = match (format, previous, table.metadata().current_snapshot()) {
-        (KeyFormat::Bytes, ..) => (&*progress, table.host.now_ms()),
-        (_, KeyFormat::Bytes, Some(snapshot)) if view.inventory.rows() > 0 => {
-            (&table.progress, snapshot.timestamp_ms)
-        }
-        _ => return Ok(()),
-    };
-    let commit = EarlierCommit {
-        progress: committed,
-        schema: table.metadata().schema()?,
-        keys,
-        has_change_events: !progress.upserts.source.sources.is_empty(),
-        at_ms,
-    };
-    let drifts = commit.drifts();
-    progress.upserts.drifts.add_all(&drifts);
-    Ok(())
-}
-
 fn fill_history(history: &mut Vec<KeyState>, known: Option<KeyState>, changes: &[KeyChange]) {
     history.clear();
     history.extend(
@@ -362,9 +322,7 @@ impl<'a> Passes<'a> {
         let (mut changes, mut first) = (Vec::new(), self.first_number);
         for output in self.outputs {
             if let Some(path) = &output.key_changes {
-                for change in
-                    key_changes::read(self.table.store(), path, self.scheme.format).await?
-                {
+                for change in key_changes::read(self.table.store(), path).await? {
                     let (key, mut state) = self.scheme.apply(change);
                     state.row = state.row.map(|row| RowId {
                         file: first + row.file,

@@ -7,7 +7,6 @@ use dohle_base::config::service_options::trim;
 use dohle_base::config::service_topic_options::Handling;
 use dohle_base::config::table_options::{self, TABLE_NAME};
 use dohle_base::config::{ConfigOverrides, InvalidConfig};
-use dohle_controller::releases::TABLES;
 pub use partitioning::{PartitionBy, PartitionTerm, Transform};
 
 /// Leaves room for suffixes in a directory name.
@@ -34,7 +33,6 @@ dohle_base::topic_options! {
     with Handling {
         title: "Iceberg tables",
         position: 30,
-        metadata_format: TABLES,
         is_mirrored: false,
         audits_values: true,
     };
@@ -97,10 +95,7 @@ mod tests {
     use super::*;
     use dohle_base::config::topic_policy::EffectiveConfigs;
     use dohle_base::config::{BrokerConfig, declared_topics, describe, load, topic};
-    use dohle_base::types::NodeId;
-    use dohle_controller::command::{Command, ConfigEntry, RegisterBroker};
     use dohle_controller::links::options::{Fate, fate};
-    use dohle_controller::testing::{self, cluster_of, registration, run};
 
     #[test]
     fn invalid_values_are_rejected() {
@@ -173,22 +168,5 @@ mod tests {
     #[test]
     fn cluster_links_drop_the_options() {
         assert_eq!(fate("iceberg.enable", "true"), Fate::Dropped);
-    }
-
-    #[test]
-    fn an_older_node_prevents_every_table_option() {
-        let (mut image, mut new) = (cluster_of(&[(1, None)]), testing::topic("t", 1, 1));
-        new.configs.push(ConfigEntry {
-            name: "iceberg.mode".into(),
-            value: Some("append".into()),
-        });
-        let create = Command::create_topics(vec![new]);
-        assert_eq!(image.too_old_for(&create), None);
-        let older = RegisterBroker {
-            reads: Some(9),
-            ..registration(2, None)
-        };
-        run(&mut image, Command::RegisterBroker(older));
-        assert_eq!(image.too_old_for(&create), Some(NodeId(2)));
     }
 }

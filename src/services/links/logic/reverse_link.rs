@@ -31,8 +31,7 @@ impl Written {
 /// checkpoints of the earlier one.
 ///
 /// A checkpoint is an offset commit on the source. The committed offset is the position on this cluster, and the commit's metadata ends with the
-/// position on the source. The commit's leader epoch field holds a fingerprint of the promotion, because release 0.1 ignores that field and can still
-/// read the rest.
+/// position on the source. The commit's leader epoch field holds a fingerprint of the promotion.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Promotion {
     /// The offset at which this cluster's own records start.
@@ -85,7 +84,7 @@ impl Promotion {
             .ok()?;
         let here = checkpoint.offset;
         let is_ours = match checkpoint.leader_epoch {
-            // Release 0.1 wrote this checkpoint, so it has no fingerprint. It is still ours unless an earlier promotion could have written it, and such a
+            // This checkpoint has no fingerprint. It is still ours unless an earlier promotion could have written it, and such a
             // promotion cannot have added records to the source.
             ..0 => self.is_first || there > self.own_from || here == self.own_from,
             found => found == self.fingerprint || found == self.unmarked_fingerprint,

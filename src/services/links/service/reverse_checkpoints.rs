@@ -1,6 +1,6 @@
 //! Stores the progress of a reverse link in two groups on the source cluster.
 //!
-//! The first group has the offsets on both clusters. Earlier releases reject any addition to its format, so a second group has the local leader epoch of the
+//! The first group has the offsets on both clusters. A second group has the local leader epoch of the
 //! last copied record.
 
 use std::collections::BTreeMap;

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use clap::Args;
-use dohle_base::config::{BrokerConfig, LoginModule, Origin, broker};
+use dohle_base::config::{BrokerConfig, HostPort, LoginModule, Origin, broker};
 use dohle_client::configs::BROKER;
 use dohle_client::{Client, To};
 use dohle_command::connect::{Cluster, Properties};
@@ -113,18 +113,14 @@ struct Endpoint {
 }
 
 fn endpoint(listen: &str, has_tls: bool, advertised_host: &str) -> Option<Endpoint> {
-    let (host, port) = listen.split(',').next()?.trim().rsplit_once(':')?;
-    let host = host.trim_matches(['[', ']']);
+    let HostPort { host, port } = HostPort::split(listen.split(',').next()?.trim())?;
     let is_wildcard = host.is_empty() || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());
-    let host = if is_wildcard { advertised_host } else { host };
+    let host = if is_wildcard { advertised_host } else { &host };
     let is_loopback =
         host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     let scheme = if has_tls { "https" } else { "http" };
     Some(Endpoint {
-        url: match host.contains(':') {
-            true => format!("{scheme}://[{host}]:{port}"),
-            false => format!("{scheme}://{host}:{port}"),
-        },
+        url: format!("{scheme}://{}", HostPort::new(host, port)),
         is_private: has_tls || is_loopback,
     })
 }

@@ -1,4 +1,4 @@
-//! Reads a schema from a file in any common encoding, and infers its format.
+//! Reads a schema from a file, and infers its format.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -80,19 +80,7 @@ fn read_text(path: &Path) -> Result<String, String> {
 }
 
 fn to_text(bytes: &[u8]) -> Result<String, String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks::<2>();
-        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-        String::from_utf16(&units).ok().filter(|_| rest.is_empty())
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] | [1..=255, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => String::from_utf8(bytes.to_vec()).ok(),
-    };
-    let text = text.filter(|text| !text.contains('\0'));
-    let text = text.ok_or("not a UTF-8 or UTF-16 text file: save it as UTF-8")?;
-    let text = text.trim_start_matches('\u{feff}');
+    let text = dohle_base::text::decode(bytes).map_err(|error| error.to_string())?;
     match text.trim().is_empty() {
         true => Err("the file is empty".to_owned()),
         false => Ok(text.replace("\r\n", "\n").replace('\r', "\n")),
@@ -144,13 +132,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn encodings_and_line_endings_give_the_same_text() {
+    fn line_endings_give_the_same_text() {
         for saved in ["\"é\"\n", "\u{feff}\"é\"\r\n", "\"é\"\r"] {
-            let little = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
-            let big = saved.encode_utf16().flat_map(u16::to_be_bytes).collect();
-            for bytes in [saved.as_bytes().to_vec(), little, big] {
-                assert_eq!(to_text(&bytes).unwrap(), "\"é\"\n", "{bytes:?}");
-            }
+            assert_eq!(to_text(saved.as_bytes()).unwrap(), "\"é\"\n", "{saved:?}");
         }
         let invalid: [&[u8]; 4] = [b"", b"\"\xe9\"", b"\xff\xfe\0\0a\0\0\0", b"\xff\xfea"];
         for bytes in invalid {

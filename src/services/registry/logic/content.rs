@@ -178,7 +178,7 @@ impl Content {
         hash
     }
 
-    /// The GUID that releases before metadata format 8 compute for this content with `text`.
+    /// The GUID of this content with `text`, and without its rules.
     pub(crate) fn guid_without_rules(&self, text: &str) -> [u8; 16] {
         self.hash_without_rules(text).finalize().into()
     }
@@ -237,7 +237,7 @@ pub struct Version {
     /// Soft-deleted. The schema is still served by id.
     pub deleted: bool,
     pub content: Arc<Content>,
-    /// Set if the stored record has rules but no GUID. Earlier releases served such a version under this GUID, so records may carry it.
+    /// Set if the stored record has rules but no GUID. Such a version has been served under this GUID, so records may carry it.
     pub(crate) former_guid: Option<[u8; 16]>,
 }
 

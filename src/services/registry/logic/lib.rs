@@ -17,7 +17,6 @@ mod parsed;
 mod query;
 mod record;
 mod register;
-mod releases;
 mod request;
 mod response;
 mod route;

@@ -42,8 +42,8 @@ pub struct Submission {
     pub(crate) format: Option<String>,
 }
 
-/// Brokers forward changes to the leader as JSON, so a later release may only add variants and optional fields. An older leader ignores
-/// those fields, so `releases.rs` must cover them.
+/// Brokers forward changes to the leader as JSON, so a later release may only add variants and optional fields. A leader ignores
+/// unknown fields, so a new one needs a new metadata format.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Change {
     Register(Submission),

@@ -10,7 +10,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Registry, TOPIC, leader, unavailable};
 use dohle_base::types::{NodeId, PartitionId};
-use dohle_controller::releases::SCHEMA_RULES;
 use dohle_node::Node;
 use dohle_node::peer_requests::{self, PeerError, PeerHandler, PeerRequest, PeerResponse};
 use dohle_registry_logic::{Change, Error};
@@ -133,7 +132,6 @@ async fn write_once(
     change: &Change,
 ) -> Result<String, Failure> {
     let leader = current_leader(node)?;
-    require_support(registry, node, change).map_err(Failure::Final)?;
     if leader == node.id {
         return leader::write(registry, node, change.clone()).await;
     }
@@ -143,23 +141,9 @@ async fn write_once(
     }
 }
 
-/// Every node must support the change, because any broker can become the leader, and an older one would drop the rules of the next version.
-fn require_support(registry: &Registry, node: &Node, change: &Change) -> Result<(), Error> {
-    let image = node.metadata();
-    if let Some(older) = image.brokers().find(|broker| broker.reads < SCHEMA_RULES)
-        && let Some(feature) = change.feature_of_format_8(&registry.replica.snapshot().state)
-    {
-        return Err(Error::not_permitted(format!(
-            "This change needs support for {feature}, but node {} runs an older release. Upgrade or unregister that node first.",
-            older.id
-        )));
-    }
-    Ok(())
-}
-
 fn unreadable(broker: NodeId) -> Failure {
     Failure::Final(unavailable(format!(
-        "broker {broker} leads {TOPIC} but does not support this request. Upgrade all nodes to the same release"
+        "broker {broker} leads {TOPIC} but does not support this request"
     )))
 }
 

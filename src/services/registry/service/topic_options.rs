@@ -4,7 +4,6 @@ use dohle_base::config::Valid::Any;
 use dohle_base::config::service_options::{OptionValue, Refusal, trim};
 use dohle_base::config::service_topic_options::Handling;
 use dohle_base::config::{ConfigOverrides, ConfigType};
-use dohle_controller::releases::SCHEMA_REGISTRY;
 
 const PACKAGE: &str = "io.confluent.kafka.serializers.subject.";
 
@@ -20,7 +19,6 @@ dohle_base::topic_options! {
     with Handling {
         title: "schemas",
         position: 10,
-        metadata_format: SCHEMA_REGISTRY,
         is_mirrored: true,
         audits_values: false,
     };

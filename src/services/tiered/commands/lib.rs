@@ -93,7 +93,6 @@ fn fetch(config: &BrokerConfig) -> Result<BucketStatus, String> {
     );
     match response.status {
         200 => serde_json::from_str(&response.body).map_err(|error| format!("{http}: {error}")),
-        404 => Err(format!("{http}: the node runs an earlier release")),
         _ => Err(format!("{http}: {}", response.body.trim())),
     }
 }

@@ -96,7 +96,7 @@ async fn send(client: &Client, request: &Request) -> Result<Reply, Failure> {
         Some(Ok(reply)) => Ok(reply),
         Some(Err(Refusal::Denied(permission))) => Err(format!("permission denied: you need {permission}").into()),
         Some(Err(Refusal::Failed(message))) => Err(message.into()),
-        None => Err("the broker cannot restore topics: it runs Apache Kafka, or an earlier release of dohle".to_owned().into()),
+        None => Err("the broker cannot restore topics: it runs Apache Kafka, or a dohle without this feature".to_owned().into()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The grace period, for which the bucket keeps deleted records, and its part in the remote tier. `backup::removals` has its part in the backup.
 //!
 //! Before a leader publishes a list without the expired segments, it stores them as an *expiry*. A sweep keeps all segments from the first one of the oldest
-//! expiry on. Earlier releases ignore such an object, and delete its segments.
+//! expiry on.
 
 use std::collections::BTreeMap;
 
@@ -43,7 +43,7 @@ impl ServiceRecord for StaleBackup {
 
 impl OpaqueRecord for StaleBackup {}
 
-/// When the backup last failed before a DeleteRecords request for this topic. Only release 0.5 writes it.
+/// When the backup last failed before a DeleteRecords request for this topic. Only read: no node writes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct UnsavedTrim(#[n(0)] pub TimestampMs);
 

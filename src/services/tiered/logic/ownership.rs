@@ -127,7 +127,7 @@ impl View<'_> {
             token,
             ..Claim::default()
         };
-        // Add no margin if the last claim is this cluster's own, as after moving its files. The previous release ignores the zxid offset.
+        // Add no margin if the last claim is this cluster's own, as after moving its files.
         let margin = match owner.claim.is_some_and(|found| own.has_announced(found)) {
             true => 1,
             false => ZXID_MARGIN,
@@ -159,8 +159,6 @@ enum Decision {
 pub enum Refusal {
     /// The ownership record has changed in the meantime. This broker has applied that change.
     Conflict,
-    /// The active controller runs the previous release.
-    Unsupported,
     Unavailable,
 }
 
@@ -353,15 +351,10 @@ impl Guard {
             Decision::Write(claim) => return self.write(env, claim).await.map(|()| true),
             Decision::Announce(new) | Decision::Own(Some(new)) => new,
         };
-        let (claim, is_first) = (new.claim, expected.claim.is_none());
+        let claim = new.claim;
         match (env.commit(OwnershipCommand { expected, new }).await, claim) {
             (Ok(()), Some(claim)) => self.write(env, claim).await.map(|()| !is_owner),
             (Err(Refusal::Conflict), _) => Ok(!is_owner),
-            // Until the upgrade is complete, the bucket has no owner, as in the previous release.
-            (Err(Refusal::Unsupported), _) if is_first => {
-                self.access = owner;
-                Ok(false)
-            }
             _ => Ok(false),
         }
     }
@@ -383,7 +376,7 @@ impl Guard {
             ..expected.clone()
         };
         match env.commit(OwnershipCommand { expected, new }).await {
-            Ok(()) | Err(Refusal::Unsupported) => self.access = Access::ReadOnly(reason),
+            Ok(()) => self.access = Access::ReadOnly(reason),
             Err(refusal) => return refusal == Refusal::Conflict,
         }
         false

@@ -269,19 +269,13 @@ impl Environment for Claimant<'_> {
     }
 
     async fn commit(&self, command: OwnershipCommand) -> Result<(), Refusal> {
-        let node = self.node;
-        if !node.metadata().supports_tiered_storage() {
-            return Err(Refusal::Unsupported);
-        }
-        let submitted = node.submit_while_led(command.to_command());
+        let submitted = self.node.submit_while_led(command.to_command());
         match tokio::time::timeout(COMMIT_TIMEOUT, submitted).await {
             Ok(Ok(Reply::Done(Ok(())))) => Ok(()),
             Ok(Ok(Reply::Done(Err(refused)))) => match refused.error {
                 ErrorCode::InvalidUpdateVersion => Err(Refusal::Conflict),
                 _ => Err(Refusal::Unavailable),
             },
-            // A controller of the previous release mistakes the command for a config change, and sends that kind of reply.
-            Ok(Ok(_)) => Err(Refusal::Unsupported),
             _ => Err(Refusal::Unavailable),
         }
     }

@@ -20,7 +20,7 @@ pub const HEALTHY_SUMMARY: &str =
     "found no change that would lower the cost of traffic between zones";
 /// The transfer errors that a receiver's configuration causes. Each follows `broker ID `.
 pub const NO_STORE: &str = "has no object store; set zone.bucket.url";
-pub const NO_RACK: &str = "has no rack or runs an older release";
+pub const NO_RACK: &str = "has no rack";
 
 /// Cloud providers bill a month as 730 hours, and a GB as 2^30 bytes.
 const MONTH_SECONDS: f64 = 730.0 * 3600.0;

@@ -64,7 +64,7 @@ mod tests {
         assert_eq!(download(DownloadError::Memory), Failure::Memory);
         assert_eq!(
             request(PeerError::Unsupported),
-            Failure::Misconfigured("broker 3 has no rack or runs an older release".to_owned())
+            Failure::Misconfigured("broker 3 has no rack".to_owned())
         );
     }
 }

@@ -11,8 +11,6 @@ dohle_base::topic_options! {
     with Handling {
         title: "zones",
         position: 20,
-        // The controller checks the format only for the value `bucket`.
-        metadata_format: 1,
         is_mirrored: false,
         audits_values: true,
     };

@@ -5,8 +5,9 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use dohle_base::config::BrokerConfig;
+use dohle_base::units::short_size;
 use dohle_command::admin_http;
-use dohle_command::terminal::output::{short_size, table};
+use dohle_command::terminal::output::table;
 use dohle_command::terminal::{print_text, println_line};
 use dohle_controller::balance::overview::Overview;
 use dohle_metadata_driver::zab_peer::balance_status::{BrokerShare, Named, Spread};
@@ -224,10 +225,7 @@ fn text(shown: &Spread, leaders: &BTreeMap<i32, u32>) -> String {
 }
 
 fn size(bytes: u64) -> String {
-    match bytes {
-        0..1024 => format!("{bytes}B"),
-        _ => short_size(bytes),
-    }
+    short_size(bytes, "B")
 }
 
 fn overview_text(overview: &Overview) -> String {

@@ -136,7 +136,7 @@ fn rows(configs: &[DescribeConfigsResourceResult], all: bool, output: OutputArgs
                 true if !output.json && dohle_command::terminal::is_attended() => {
                     json!("inherited")
                 }
-                // Scripts expect the source that earlier releases print.
+                // Scripts expect one source for all configs of a topic.
                 true => json!("the topic"),
                 false => json!(source(config.config_source).0),
             },

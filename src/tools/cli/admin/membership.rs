@@ -34,7 +34,7 @@ pub(super) enum MembershipError {
     #[error(transparent)]
     Obstacle(#[from] Obstacle),
     #[error(
-        "this command needs the address of a broker that runs dohle 0.6 or later; with a controller's address or an earlier release, use kafka-metadata-quorum.sh instead"
+        "this command needs the address of a dohle broker; with a controller's address, use kafka-metadata-quorum.sh instead"
     )]
     Unsupported,
     #[error(

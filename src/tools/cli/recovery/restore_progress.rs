@@ -3,7 +3,7 @@
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use dohle_command::terminal::output::short_size;
+use dohle_base::units::short_size;
 use dohle_command::terminal::progress::{Progress, grouped};
 use dohle_command::terminal::{eprint_text, plain, stderr_is_terminal};
 use dohle_tiered::restore::{Phase, Report, Status};
@@ -36,10 +36,7 @@ fn line(report: &Report, elapsed: Duration) -> String {
 }
 
 pub(crate) fn size(bytes: u64) -> String {
-    match bytes {
-        ..1024 => format!("{bytes} bytes"),
-        _ => short_size(bytes),
-    }
+    short_size(bytes, " bytes")
 }
 
 /// Shows `status` while `work` runs. `work` must not print.

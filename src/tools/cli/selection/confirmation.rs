@@ -11,7 +11,7 @@ use super::{Inputs, Invocation, wildcard};
 pub struct RespondingNode {
     /// `None` until the node has joined a cluster.
     pub cluster_id: Option<String>,
-    /// `None` if the node runs an earlier release.
+    /// `None` if the node does not report it.
     pub identity: Option<Identity>,
 }
 

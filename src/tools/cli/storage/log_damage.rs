@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::disk::storage::RealStorage;
-use dohle_base::percent;
+use dohle_base::{percent, units};
 use dohle_command::NodeArgs;
 use dohle_command::admin_http::Session;
 use dohle_command::terminal::output::{OutputArgs, Rows};
@@ -113,15 +113,11 @@ fn query(scope: &Scope) -> String {
     topic.chain(partition).collect::<Vec<_>>().join("&")
 }
 
-fn mebibytes(bytes: u64) -> String {
-    format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
-}
-
 fn show_progress(progress: &mut Progress, report: &JobReport) {
     progress.update_if_due(|_| {
         let (done, total) = (
-            mebibytes(report.bytes),
-            mebibytes(report.total_bytes.max(report.bytes)),
+            units::bytes(report.bytes),
+            units::bytes(report.total_bytes.max(report.bytes)),
         );
         format!(
             "verified {done} of {total}; damaged ranges: {}",
@@ -221,7 +217,7 @@ pub(crate) fn verify(args: Verify, config: &BrokerConfig) -> Result<(), String> 
         println_line(&format!(
             "verified {} partition{plural} ({}) of {place}: {outcome}",
             report.partitions,
-            mebibytes(report.bytes)
+            units::bytes(report.bytes)
         ));
     }
     if report.unlisted > 0 {

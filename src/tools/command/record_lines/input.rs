@@ -83,10 +83,6 @@ pub fn is_blank(line: &[u8]) -> bool {
     std::str::from_utf8(line).is_ok_and(|text| text.chars().all(is_invisible))
 }
 
-fn wrong_encoding(name: &str) -> String {
-    format!("the input is {name}, not UTF-8; convert it with `iconv -f {name} -t UTF-8`")
-}
-
 /// Rejects UTF-16 and UTF-32 text that starts with a byte order mark. Splitting it at newline bytes would corrupt every record.
 pub fn check_first_line(line: &[u8]) -> Result<(), String> {
     let (name, unit_bytes) = match line {
@@ -103,7 +99,9 @@ pub fn check_first_line(line: &[u8]) -> Result<(), String> {
     let units = line.chunks_exact(unit_bytes).skip(1);
     let ascii = units.clone().filter(is_ascii).count();
     match ascii > 0 && ascii * 2 >= units.count() {
-        true => Err(wrong_encoding(name)),
+        true => Err(format!(
+            "the input is {name}, not UTF-8; convert it with `iconv -f {name} -t UTF-8`"
+        )),
         false => Ok(()),
     }
 }
@@ -111,16 +109,11 @@ pub fn check_first_line(line: &[u8]) -> Result<(), String> {
 /// Explains why a line is not valid JSON. Returns `None` if it is valid.
 pub fn json_fault(line: &[u8]) -> Option<String> {
     let text = match (line, std::str::from_utf8(line)) {
-        ([0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..], _) => {
-            return Some(wrong_encoding("UTF-32"));
-        }
-        ([0xff, 0xfe, ..] | [0xfe, 0xff, ..], _) => return Some(wrong_encoding("UTF-16")),
-        ([1..=0x7f, 0, 0, 0, ..], _) => return Some(wrong_encoding("UTF-32LE")),
-        ([0, 0, 0, 1..=0x7f, ..], _) => return Some(wrong_encoding("UTF-32BE")),
-        ([1..=0x7f, 0, 1..=0x7f, 0, ..], _) => return Some(wrong_encoding("UTF-16LE")),
-        ([0, 1..=0x7f, 0, ..], _) => return Some(wrong_encoding("UTF-16BE")),
         ([0x1f, 0x8b, ..], _) => {
             return Some("the input is compressed with gzip; pipe it through `zcat`".to_owned());
+        }
+        _ if line.contains(&0) => {
+            return Some("the input contains NUL bytes; if it is UTF-16 or UTF-32, convert it to UTF-8 with `iconv`".to_owned());
         }
         (_, Err(error)) => {
             return Some(format!(
@@ -194,10 +187,9 @@ mod tests {
     #[test]
     fn invalid_json_is_explained() {
         let table = [
-            (utf16("\u{feff}{}", u16::to_le_bytes), "is UTF-16,"),
-            (utf16("{}", u16::to_le_bytes), "is UTF-16LE,"),
-            (utf16("{}", u16::to_be_bytes), "is UTF-16BE,"),
-            (b"{\0\0\0}\0\0\0".to_vec(), "is UTF-32LE,"),
+            (utf16("\u{feff}{}", u16::to_le_bytes), "UTF-16"),
+            (utf16("{}", u16::to_be_bytes), "UTF-16"),
+            (b"{\0\0\0}\0\0\0".to_vec(), "UTF-32"),
             (b"\x1f\x8b\x08".to_vec(), "gzip"),
             (b"{\"value\":\"\xe4\"}".to_vec(), "byte 11 is not valid"),
             (b"{".to_vec(), "`jq -c .`"),

@@ -1,6 +1,7 @@
 //! Prints the rows that a command produces, as a table or as one JSON object per line.
 
 use clap::Args;
+use dohle_base::units::{DURATIONS, exact, short_size};
 use dohle_client::record_json::object;
 use serde_json::Value;
 
@@ -68,40 +69,18 @@ impl Rows {
                 .columns
                 .iter()
                 .zip(row)
-                .map(|(name, value)| match value.as_u64() {
-                    Some(count) if name.contains("bytes") => short_size(count),
-                    Some(ms) if name.ends_with("_ms") => short_duration(ms),
+                .map(|(name, value)| match value.as_i64() {
+                    Some(count @ 0..) if name.contains("bytes") => {
+                        short_size(count.unsigned_abs(), "")
+                    }
+                    Some(ms @ 0..) if name.ends_with("_ms") => {
+                        exact(ms, &DURATIONS).unwrap_or_else(|| "0ms".to_owned())
+                    }
                     _ => cell(value),
                 });
             lines.push(cells.collect());
         }
         table(&lines)
-    }
-}
-
-/// For example `1.5MiB`. There is no space, so that a script can still split a row into columns.
-pub fn short_size(bytes: u64) -> String {
-    const UNITS: [(u64, &str); 4] = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
-    match UNITS.iter().find(|(bits, _)| bytes >> bits > 0) {
-        Some((bits, unit)) => format!("{:.1}{unit}", bytes as f64 / (1_u64 << bits) as f64),
-        None => bytes.to_string(),
-    }
-}
-
-/// In the largest unit that is exact, for example `90s`.
-fn short_duration(ms: u64) -> String {
-    const UNITS: [(u64, &str); 4] = [
-        (86_400_000, "d"),
-        (3_600_000, "h"),
-        (60_000, "min"),
-        (1000, "s"),
-    ];
-    match UNITS
-        .iter()
-        .find(|(unit, _)| ms > 0 && ms.is_multiple_of(*unit))
-    {
-        Some((unit, name)) => format!("{}{name}", ms / unit),
-        None => format!("{ms}ms"),
     }
 }
 
@@ -120,6 +99,12 @@ fn cell(value: &Value) -> String {
 
 /// Formats rows as a table, with each column as wide as its widest cell.
 pub fn table<R: AsRef<[String]>>(rows: &[R]) -> String {
+    let lines = aligned(rows, "  ").into_iter();
+    lines.map(|line| format!("{}\n", line.trim_end())).collect()
+}
+
+/// Returns one line per row, in which every cell is padded to the width of its column and followed by `gap`.
+pub fn aligned<R: AsRef<[String]>>(rows: &[R], gap: &str) -> Vec<String> {
     let mut widths: Vec<usize> = Vec::new();
     for row in rows {
         for (at, cell) in row.as_ref().iter().enumerate() {
@@ -132,10 +117,9 @@ pub fn table<R: AsRef<[String]>>(rows: &[R]) -> String {
     }
     let line = |row: &R| {
         let cells = row.as_ref().iter().zip(&widths);
-        let line: String = cells
-            .map(|(cell, width)| padded(cell, *width) + "  ")
-            .collect();
-        format!("{}\n", line.trim_end())
+        cells
+            .map(|(cell, width)| padded(cell, *width) + gap)
+            .collect()
     };
     rows.iter().map(line).collect()
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use dohle_base::config::HostPort;
 use dohle_security::scram::ScramMechanism;
 
 use super::{DEFAULT, Properties, Property};
@@ -94,10 +95,7 @@ impl Address {
     }
 
     fn host_port(&self) -> String {
-        match self.host.contains(':') {
-            true => format!("[{}]:{}", self.host, self.port),
-            false => format!("{}:{}", self.host, self.port),
-        }
+        HostPort::new(&self.host, self.port).to_string()
     }
 
     /// Redpanda assigns ids when nodes join, so Compose files rarely have any. The number at the end of a host name is stable and readable.

@@ -1,4 +1,4 @@
-//! Runs a request that a state machine offers as a method, because its released command enum cannot grow.
+//! Runs a request that a state machine offers as a method instead of a command.
 
 use tokio::sync::oneshot;
 

@@ -20,7 +20,7 @@ use dohle_base::types::{NodeId, Zxid};
 pub const REPORT_AFTER_MS: i64 = 1_000;
 /// The interval between the probes of a broker that is reported.
 const RECHECK_MS: i64 = 1_000;
-/// How long a reachable broker stays on probation without a report on its object store. Earlier builds send none.
+/// How long a reachable broker stays on probation without a report on its object store.
 const STORE_REPORT_MS: i64 = 30_000;
 pub(super) const MAX_ERROR_CHARS: usize = 200;
 

@@ -517,7 +517,7 @@ impl Rebalancer {
             notes.push("Balancing uses only counts (auto.rebalance.mode=count).".to_owned());
         }
         notes.extend(self.load.missing.iter().map(|(id, reason)| match reason {
-            NoReport::Unsupported => format!("Broker {id} does not support load reports. Balancing uses only counts until it is upgraded."),
+            NoReport::Unsupported => format!("Broker {id} does not support load reports. Balancing uses only counts."),
             NoReport::Unreachable => format!("Broker {id} did not send its load report. Balancing uses only counts until it does."),
         }));
         notes.extend(inputs.image.lasting_objections().map(|(id, objection)| {

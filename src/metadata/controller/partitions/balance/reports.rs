@@ -37,7 +37,7 @@ pub struct LoadReport {
 /// Why a broker returned no report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoReport {
-    /// The broker runs an earlier release.
+    /// The broker has rejected the request.
     Unsupported,
     Unreachable,
 }

@@ -2,9 +2,7 @@
 
 use super::*;
 use crate::PartitionState;
-use crate::command::{
-    ElectLeaders, ElectionType, InSyncReplica, PartitionIsr, RegisterBroker, Reply,
-};
+use crate::command::{ElectLeaders, ElectionType, InSyncReplica, PartitionIsr, Reply};
 use crate::records::DirectoryId;
 use crate::testing::{cluster_of, commit, fence, partition_of, registration, restarted, run};
 use dohle_base::error::ErrorCode;
@@ -153,20 +151,4 @@ fn a_reassignment_removes_no_copy_that_the_set_needs() {
     );
     assert!(format!("{:?}", reassign(&mut image, None)).contains("quorum.acks"));
     assert_eq!(summary(&image), "1 [1, 2, 4] Some([1, 2, 4])");
-}
-
-#[test]
-fn sets_and_older_brokers_exclude_each_other() {
-    let mut image = cluster();
-    let older = Command::RegisterBroker(RegisterBroker {
-        reads: Some(10),
-        ..registration(6, None)
-    });
-    assert!(format!("{:?}", run(&mut image, older.clone())).contains("quorum.acks"));
-    request(&mut image, &[1, 2, 3], CLEAR);
-    assert_eq!(run(&mut image, older), Reply::RegisterBroker(Ok(())));
-    assert_eq!(
-        request(&mut image, &[1, 2, 3], REPLACE),
-        ErrorCode::InvalidRequest
-    );
 }

@@ -7,7 +7,7 @@ fn terms(node: i32, to: i32) -> Terms {
             hello: Hello {
                 version: PROTOCOL_VERSION,
                 cluster_id: Some("cluster".to_owned()),
-                is_new: Some(node < 10),
+                is_new: node < 10,
                 founding: None,
                 node: NodeId(node),
                 directory: Uuid::from_u128(node as u128),

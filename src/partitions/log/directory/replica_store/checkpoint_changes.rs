@@ -1,7 +1,7 @@
 //! `<checkpoint>.changes`: the entries that have changed since a checkpoint was written, so that a few active logs do not rewrite it for all others.
 //!
 //! The file has the checkpoint's format and repeats its number. It applies only to the checkpoint with that number, and so only to the same logs.
-//! Offsets only increase in it, because a truncation rewrites the checkpoint itself. A reader that ignores the file, as earlier releases do, sees an
+//! Offsets only increase in it, because a truncation rewrites the checkpoint itself. A reader that ignores the file sees an
 //! older checkpoint that is still correct.
 
 use std::io;
@@ -17,7 +17,7 @@ use dohle_base::disk::storage::Storage;
 /// The checkpoint is rewritten when more than one in this many logs has changed, unless those are few.
 const MAX_CHANGED_SHARE: usize = 8;
 
-/// The checkpoint is also rewritten after this many updates, which take an hour at the default intervals. That bounds an earlier release's recovery.
+/// The checkpoint is also rewritten after this many updates, which take an hour at the default intervals. That bounds a recovery without the changes.
 fn max_updates(kind: CheckpointKind) -> usize {
     match kind {
         CheckpointKind::HighWatermark => 720,

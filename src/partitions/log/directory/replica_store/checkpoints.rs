@@ -5,7 +5,7 @@
 //! Entries in earlier checkpoints do not apply to that log, so deleting a log needs no checkpoint write. A checkpoint takes its number before the
 //! offsets are collected, so a log created during collection does not inherit its predecessor's entry.
 //!
-//! A checkpoint without a number was written by Kafka or an earlier release, which kept it accurate. It is trusted, and numbered at startup.
+//! A checkpoint without a number, such as Kafka's, was kept accurate by its writer. It is trusted, and numbered at startup.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -49,10 +49,10 @@ impl CheckpointKind {
 
 /// The prefix of the topic name in the high watermark checkpoint lines that hold a topic's `fingerprint`.
 const TOPIC_ID: &str = "#id:";
-/// The prefix of the lines that hold the leader epoch of a log's last committed record, unless it is 0. Release 0.3 skips them like `TOPIC_ID` lines.
+/// The prefix of the lines that hold the leader epoch of a log's last committed record, unless it is 0.
 const COMMITTED_EPOCH: &str = "#id:epoch:";
 
-/// A line of the recovery point checkpoint that earlier releases drop. See `missing_files`.
+/// A line of the recovery point checkpoint that validates `required.files`. See `missing_files`.
 const LISTS_JOURNAL: &str = "#id:required:files";
 
 fn lists_journal_key() -> TopicPartition {
@@ -206,7 +206,7 @@ impl LoadedCheckpoints {
         offsets.by_name.get(&fingerprint_key(topic)).copied()
     }
 
-    /// Whether this checkpoint could be read: it has a number or, since earlier releases and Kafka write none, at least one entry.
+    /// Whether this checkpoint could be read: it has a number or, since Kafka writes none, at least one entry.
     pub(super) fn is_readable(&self, kind: CheckpointKind) -> bool {
         let offsets = self.0.get(&kind);
         offsets.is_some_and(|offsets| offsets.number.is_some() || !offsets.by_name.is_empty())

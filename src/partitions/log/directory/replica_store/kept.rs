@@ -1,6 +1,6 @@
 //! The logs that a directory keeps after a deletion, so that a restore can undo it. The caller decides what to keep, and for how long.
 //!
-//! A kept log is a directory that ends in `-delete`, so an earlier release neither serves nor leaks it. Its file `DESCRIPTION` has a `KeptLog`.
+//! A kept log is a directory that ends in `-delete`. Its file `DESCRIPTION` has a `KeptLog`.
 //!
 //! | kind | steps | after a crash between them |
 //! | --- | --- | --- |
@@ -37,7 +37,7 @@ use dohle_base::disk::storage::{File, OpenMode, Storage, write_atomically};
 use dohle_base::kept_log::{KeptKind, KeptLog, KeptSegment};
 use dohle_base::types::{Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
 
-/// Earlier releases delete only directories whose files have names like these. An adopted log keeps the file, in case a crash undoes its rename.
+/// Release 0.6 expects this name. An adopted log keeps the file, in case a crash undoes its rename.
 pub(crate) const DESCRIPTION: &str = "00000000000000000000.log.tmp";
 const NEXT_DESCRIPTION: &str = "00000000000000000001.log.tmp";
 /// A segment that is about to replace its earlier copy.

@@ -4,7 +4,7 @@
 //! therefore written here before its evidence is overwritten, and before any other checkpoint of the directory.
 //!
 //! The file has the format of Kafka's checkpoints, with topic ids instead of names. The offset -1 stands for `Loss::Possible`, and the topic `#all` for
-//! every log in the directory. The file exists only while it has entries. Earlier releases ignore it.
+//! every log in the directory. The file exists only while it has entries.
 
 use std::collections::BTreeMap;
 use std::io;

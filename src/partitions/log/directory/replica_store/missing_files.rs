@@ -1,7 +1,7 @@
 //! Stops a start while files with acknowledged records are missing, before anything has changed: the operator may still have them.
 //!
-//! The journal is checked against `required.files` after a crash. An earlier release empties the journal and leaves that list behind, but first rewrites
-//! the recovery point checkpoint without this release's extra line. The list counts only while the line is there.
+//! The journal is checked against `required.files` after a crash. The list counts only while the recovery point checkpoint has an extra line,
+//! because a program that does not maintain the list, such as Kafka, drops that line.
 //!
 //! A partition directory is required if no other broker has a replica. Otherwise, replication restores it (see `loss_evidence`).
 //!

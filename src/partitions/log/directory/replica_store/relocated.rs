@@ -1,7 +1,7 @@
 //! Recovers the journaled records of a partition directory that an operator moved to another log directory after a crash.
 //!
 //! Replaying the entries of a log that the broker itself has placed elsewhere could undo a truncation, so `finish_promotion` and `LogManager::create`
-//! void them. That can fail, and earlier releases did not do it. A log therefore counts as relocated only if neither the journal nor the high watermark
+//! void them. That can fail. A log therefore counts as relocated only if neither the journal nor the high watermark
 //! checkpoint of its directory lists it: every truncation writes that checkpoint.
 
 use std::io;

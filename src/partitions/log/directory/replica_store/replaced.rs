@@ -4,7 +4,7 @@
 //! 2. Flush the old log, and void its journal entries.
 //! 3. Rename the old log to `replaced_name`, and the copy to the log's name. Sync the renames, and delete the old log.
 //!
-//! After a crash between the two renames, the start gives the old log its name back. An earlier release finds a stray and a missing replica.
+//! After a crash between the two renames, the start gives the old log its name back.
 
 use std::io;
 

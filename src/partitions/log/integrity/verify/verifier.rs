@@ -241,7 +241,7 @@ impl SegmentVerifier {
         DamagedRange::new(self.path(".log"), start, end)
     }
 
-    /// Compares the index files with their checksums. Files from an earlier release have no checksum yet, and get one now. Returns whether all are
+    /// Compares the index files with their checksums. A file without a checksum gets one now. Returns whether all are
     /// intact.
     pub fn verify_indexes(&self) -> io::Result<bool> {
         let expected = self.update(|state| state.index_checksums)?;

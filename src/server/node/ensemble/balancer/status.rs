@@ -18,10 +18,10 @@ use dohle_metadata_driver::zab_peer::balance_status::{self, Spread};
 pub struct Status {
     #[serde(flatten)]
     pub spread: Spread,
-    /// Empty if the node or the controller runs an earlier release, and on a standby controller.
+    /// Empty on a standby controller.
     #[serde(flatten)]
     pub overview: Overview,
-    /// The number of partitions that each broker leads now. Empty if the node runs an earlier release.
+    /// The number of partitions that each broker leads now.
     #[serde(default)]
     pub leaders: BTreeMap<i32, u32>,
     /// The brokers that were unregistered, and get no replicas until their drain is canceled.

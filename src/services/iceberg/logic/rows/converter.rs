@@ -49,9 +49,7 @@ impl Converter {
         let has_schema = settings.has_value_subject || has_columns;
         let decodes_embedded = match settings.value_format {
             ValueFormat::Auto => {
-                (!has_bytes || has_embedded_columns(table))
-                    && !settings.has_value_subject
-                    && (has_columns || settings.starts_with_embedded)
+                (!has_bytes || has_embedded_columns(table)) && !settings.has_value_subject
             }
             format => format != ValueFormat::Bytes,
         };

@@ -60,7 +60,7 @@ pub fn stores_bytes(table: &Schema) -> bool {
     has_synthetic_column(table, VALUE)
 }
 
-/// Whether the table has columns that earlier releases leave null.
+/// Whether the table has columns from an embedded schema.
 pub fn has_embedded_columns(table: &Schema) -> bool {
     let mut notes = table.fields.iter().filter_map(Note::of_column);
     notes.any(|note| note.is_embedded())

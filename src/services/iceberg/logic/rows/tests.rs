@@ -57,7 +57,6 @@ impl Table {
             has_key_subject: false,
             has_value_subject: true,
             latest: None,
-            starts_with_embedded: true,
         };
         Self {
             schema: base_schema(),

@@ -161,65 +161,6 @@ fn guids_survive_an_upgrade_and_a_rollback() {
 }
 
 #[test]
-fn changes_that_an_older_leader_would_apply_in_part_are_recognized() {
-    let mut registry = Registry::default();
-    registry.expect(&[
-        (REGISTER, with_rules("int", rules(&["r"])), r#""id":1"#),
-        (
-            "PUT /config/c",
-            json!({"defaultRuleSet": rules(&["r"])}),
-            "ENCRYPT",
-        ),
-        ("PUT /config/n", json!({"normalize": true}), "true"),
-    ]);
-    for (path, body, expected) in [
-        ("/subjects/t/versions", with_rules("int", json!({})), None),
-        (
-            "/subjects/t/versions",
-            with_rules("int", rules(&["r"])),
-            Some("ruleSet"),
-        ),
-        ("/subjects/s/versions", primitive("long"), Some("ruleSet")),
-        ("/subjects/c/versions", primitive("long"), Some("ruleSet")),
-        (
-            "/config/c",
-            json!({"normalize": true}),
-            Some("defaultRuleSet"),
-        ),
-        (
-            "/config/n",
-            json!({"compatibility": "FULL", "alias": null}),
-            None,
-        ),
-        (
-            "/config/n",
-            json!({"normalize": null}),
-            Some("null settings"),
-        ),
-        (
-            "/config",
-            json!({"validateNewSchemas": false}),
-            Some("validateNewSchemas"),
-        ),
-    ] {
-        let method = if path.starts_with("/config") {
-            "PUT"
-        } else {
-            "POST"
-        };
-        let Ok(Request::Write(change)) = route(method, path, "", body.to_string().as_bytes())
-        else {
-            panic!("not a change");
-        };
-        assert_eq!(
-            change.feature_of_format_8(&registry.state),
-            expected,
-            "{path} {body}"
-        );
-    }
-}
-
-#[test]
 fn an_empty_configured_rule_set_creates_no_version() {
     let config = json!({"defaultRuleSet": {}, "overrideRuleSet": {"domainRules": []}});
     Registry::default().expect(&[

@@ -75,10 +75,10 @@ pub(super) struct Index {
     pub(super) drafts: BTreeMap<TierKey, Manifest>,
     #[n(2)]
     pub(super) packs: BTreeMap<PackId, Pack>,
-    /// The manifests with records that the log has lost, from the oldest. Earlier releases drop them.
+    /// The manifests with records that the log has lost, from the oldest.
     #[cbor(n(3), default)]
     pub(super) truncated: BTreeMap<TierKey, Vec<(Truncation, Manifest)>>,
-    /// The deleted records that are in their grace period, from the oldest. Earlier releases drop them.
+    /// The deleted records that are in their grace period, from the oldest.
     #[cbor(n(4), default)]
     pub(super) removed: BTreeMap<TierKey, Vec<Removal>>,
 }

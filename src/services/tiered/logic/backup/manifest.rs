@@ -144,7 +144,7 @@ pub struct Manifest {
     pub bounds: Bounds,
     #[n(4)]
     pub segments: Vec<SegmentCopy>,
-    /// The most recent leader epochs of the records, each with its first offset. Earlier releases write neither this field nor the following ones.
+    /// The most recent leader epochs of the records, each with its first offset. A stored manifest may lack this field and the following ones.
     #[cbor(n(5), default)]
     pub epochs: Vec<(LeaderEpoch, Offset)>,
     /// See `BackupView::cleaner_limit`.

@@ -87,7 +87,7 @@ pub struct SavedMetadata {
     /// Descriptions of everything that an operator must create again.
     #[n(4)]
     pub omitted: Vec<String>,
-    /// The values of `RETENTION_OPTIONS` in topics that do not set them, and those of `FILE_OPTIONS`. Backups of earlier releases have none.
+    /// The values of `RETENTION_OPTIONS` in topics that do not set them, and those of `FILE_OPTIONS`. A backup may have none.
     #[n(5)]
     pub defaults: Option<BTreeMap<String, String>>,
 }
@@ -200,7 +200,7 @@ impl SavedMetadata {
         let current = defaults_of(&config.with_dynamic(of(ConfigResourceType::Broker, ""), &none));
         let saved = self.records.iter().filter_map(TopicDefaults::from_record);
         let mut defaults: BTreeMap<TopicId, TopicDefaults> = saved.collect_map();
-        // An earlier release did not record which configs a cluster link had inherited.
+        // A backup may not record which configs a cluster link had inherited.
         let lacks_records =
             defaults.is_empty() && self.omitted.iter().any(|name| name == OMITTED_LINKS);
         for topic in self.topics.iter().filter(|topic| !is_internal(&topic.name)) {
@@ -227,7 +227,7 @@ impl SavedMetadata {
                     }
                 };
                 notes.push(format!("the original cluster had {key}={value}, {advice}"));
-                // A backup of an earlier release has no stored options.
+                // A backup may have no stored options.
                 stored.0.entry(key.clone()).or_insert_with(|| value.clone());
                 continue;
             }

@@ -166,7 +166,7 @@ impl Owner {
         topics: Topics,
     ) -> Result<Self, TierError> {
         let mut owner = Self {
-            // The previous release writes no claims.
+            // A directory may have a backup, but no claims.
             backup_term: backup::newest_term(store, cluster).await?,
             topics,
             ..Self::default()
@@ -213,7 +213,7 @@ impl Owner {
             self.backup_term = self.backup_term.max(body.backup_term);
             successors = body.successors;
         }
-        // The previous release writes only this heartbeat.
+        // A directory without claims may have this heartbeat.
         if let Some(heartbeat) = Heartbeat::load(store, cluster).await?
             && Some(heartbeat.time) > self.expiry
         {

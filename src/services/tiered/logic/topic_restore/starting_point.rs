@@ -17,7 +17,7 @@ const MAX_PAUSE_MS: i64 = 10_000;
 /// The longest accident. An application that trims every few seconds would otherwise get all its records back.
 const MAX_SERIES_MS: i64 = 600_000;
 
-/// The last series of DeleteRecords requests that a partition has received in the grace period. Release 0.5 stores it instead of `Trims`.
+/// The last series of DeleteRecords requests that a partition has received in the grace period. Only read: nodes write `Trims` instead.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct LastTrim {
     /// The time of the last request.
@@ -85,7 +85,7 @@ pub struct History {
 }
 
 impl History {
-    /// `stored` is the record of release 0.5.
+    /// `stored` is the record that the metadata may have instead of `Trims`.
     pub fn add_trims(&mut self, trims: &[Trim], stored: Option<LastTrim>) {
         // A shortened retention may not have deleted anything yet.
         let mut trims = trims.to_vec();

@@ -39,7 +39,7 @@ pub(crate) fn period_ms(image: &MetadataImage) -> i64 {
 fn rule(node: &Node, image: &MetadataImage, options: &[&str], current_ms: i64) -> PeriodRule {
     let cluster_wide = image.configs(ConfigResourceType::Broker, "");
     let is_chosen = |option: &&str| {
-        // As in release 0.5, an explicit 0 in the nodes' files ends the bucket's periods too.
+        // An explicit 0 in the nodes' files ends the bucket's periods too.
         let is_off = *option == GRACE_OPTION && current_ms == 0 && node.config().is_set(option);
         cluster_wide.get(option).is_some() || is_off
     };

@@ -49,7 +49,7 @@ enum Operation {
         position: (i32, i64),
     },
     Offsets,
-    /// Follows a purge. Release 0.6 rejects this operation.
+    /// Follows a purge.
     Erase,
 }
 
@@ -225,7 +225,7 @@ async fn local_offsets(node: &Node, id: TopicId) -> [Loaded; 2] {
     [groups, shares]
 }
 
-/// `None` from a broker of an earlier release.
+/// `None` from a broker that does not support the request.
 async fn send(
     node: &Node,
     to: NodeId,

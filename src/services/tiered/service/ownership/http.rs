@@ -198,9 +198,6 @@ async fn take_over(env: Claimant<'_>, owner: Owner, force: bool) -> Result<(), S
     let committed = env.commit(command).await;
     committed.map_err(|refusal| match refusal {
         Refusal::Conflict => "the ownership has just changed; see `dohle bucket status`",
-        Refusal::Unsupported => {
-            "the active controller runs an earlier release; finish the upgrade first"
-        }
         Refusal::Unavailable => {
             "the active controller did not respond; see `dohle bucket status`, and retry"
         }

@@ -156,10 +156,10 @@ pub struct Preview {
     pub warnings: Vec<String>,
     /// The reasons why the restore cannot start.
     pub obstacles: Vec<String>,
-    /// The number of deleted offsets that come back. `None` from a release that ignores `merge` and `deleted_since`.
+    /// The number of deleted offsets that come back.
     #[serde(default)]
     pub undeleted_offsets: Option<i64>,
-    /// A merge can have more than its source. 0 from release 0.4.
+    /// A merge can have more than its source.
     #[serde(default)]
     pub partitions: usize,
     /// The records come from the files that the replicas have kept.

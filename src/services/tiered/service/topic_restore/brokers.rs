@@ -33,7 +33,7 @@ pub(crate) struct TopicResponse {
     id: Option<String>,
     consumers: BTreeSet<String>,
     has_open_transaction: bool,
-    /// False from 0.4, which cannot add records to a copy after a topic is closed.
+    /// Always true. Release 0.6 rejects a merge without it.
     #[serde(default)]
     extends_copies: bool,
     /// A partition of the existing topic that this broker leads, and whose log has an open transaction.
@@ -125,10 +125,9 @@ pub(super) async fn all_know(node: &Node, topic: &str, id: TopicId) -> Result<bo
     Ok(responses.iter().all(|response| response.id == id))
 }
 
-/// Whether all brokers can keep the records that a replaced topic has beyond the copy.
-pub(super) async fn all_extend_copies(node: &Node, topic: &str) -> Result<bool, String> {
-    let responses = ask_all(node, topic, None).await?;
-    Ok(responses.iter().all(|response| response.extends_copies))
+/// Fails unless all brokers respond. Only then can they keep the records that a replaced topic has beyond the copy.
+pub(super) async fn check_all_respond(node: &Node, topic: &str) -> Result<(), String> {
+    ask_all(node, topic, None).await.map(drop)
 }
 
 /// A partition of the existing `topic` that has an open transaction.

@@ -220,7 +220,6 @@ fn merge_obstacle(
     image: &MetadataImage,
     restore: &Restore,
     old: &TopicImage,
-    extends_copy: bool,
     has_records: bool,
 ) -> Option<String> {
     if Lineage::of(image, old.id)
@@ -232,13 +231,11 @@ fn merge_obstacle(
             old.name
         ));
     }
-    if restore.target.name == SCHEMAS && has_records {
-        return Some(format!(
+    (restore.target.name == SCHEMAS && has_records).then(|| {
+        format!(
             "the registry has issued schema ids since topic {SCHEMAS} was deleted, and a merge would give one id two schemas. Export the new schemas, replace the topic with --replace --discard-records, and register them again"
-        ));
-    }
-    (!extends_copy)
-        .then(|| "--merge needs 0.5.0 or later on all brokers; finish the upgrade first".to_owned())
+        )
+    })
 }
 
 /// Names the options of a different topic that the restored one does not have. Their values need `DescribeConfigs`.
@@ -256,7 +253,7 @@ fn replaced_options(image: &MetadataImage, old: &TopicImage, restore: &Restore) 
     });
     let table = own.get("iceberg.enable").is_some_and(|value| value.as_str() == "true").then(|| {
         match restore.merges && restore.continues_source(image) {
-            true => format!("the table of the existing topic {name} does not get the restored records if it is in upsert mode, or if an earlier release has written to it; {NEW_TABLE}"),
+            true => format!("the table of the existing topic {name} does not get the restored records if it is in upsert mode, or has not recorded its gaps; {NEW_TABLE}"),
             false => format!("a table that the existing topic {name} has created or taken over does not get the restored records; {NEW_TABLE}"),
         }
     });
@@ -296,7 +293,7 @@ impl Restorer {
                     }
                     Ok(Err(PeerError::Unsupported)) => {
                         return Err(format!(
-                            "broker {broker} runs an earlier release; finish the upgrade first"
+                            "broker {broker} does not support topic restores, or denies this node ClusterAction"
                         ));
                     }
                     _ => is_current &= !runs_round,
@@ -494,7 +491,7 @@ impl Restorer {
         if has_table && !restore.continues_source(&image) {
             preview.warnings.push("the topic has iceberg.* configs; see `dohle tables` after the restore, because an existing table must be taken over".to_owned());
         } else if has_table && preview.undeleted_offsets > Some(0) {
-            preview.warnings.push(format!("the restored records do not fill the gaps of a table in upsert mode, or gaps from an earlier release; {NEW_TABLE}"));
+            preview.warnings.push(format!("the restored records do not fill the gaps of a table in upsert mode, or gaps that the table has not recorded; {NEW_TABLE}"));
         }
         Ok((restore, preview))
     }
@@ -558,9 +555,9 @@ impl Restorer {
             .extend(replacement_obstacle(&self.node, restore, old));
         let (image, name) = (self.node.metadata(), &old.name);
         // The leaders check both again before anything is deleted, so an unrelated broker that does not respond is no obstacle.
-        let extends_copy = match brokers::all_extend_copies(&self.node, name).await {
+        let extends_copy = match brokers::check_all_respond(&self.node, name).await {
             Err(error) if restore.merges => return Err(error),
-            extends => extends.unwrap_or(false),
+            responded => responded.is_ok(),
         };
         if let Some(advice) = transaction_advice(restore)
             && let Ok(Some(index)) = brokers::open_transaction(&self.node, name).await
@@ -582,13 +579,9 @@ impl Restorer {
         let lost = self.lost_with(old, restore, overlap).await;
         if restore.merges {
             let has_records = !matches!(&lost, Ok((kept, _)) if kept.is_empty());
-            preview.obstacles.extend(merge_obstacle(
-                &image,
-                restore,
-                old,
-                extends_copy,
-                has_records,
-            ));
+            preview
+                .obstacles
+                .extend(merge_obstacle(&image, restore, old, has_records));
             let count = restore.source.definition.epochs.len();
             preview.warnings.extend((old.partition_count() != count).then(|| {
                 format!("topic {name} has {} partitions, and the backup {count}. Records keep their partitions, so a key can occur in two of them", old.partition_count())

@@ -149,8 +149,8 @@ impl Restorer {
         match self.node.submit_while_led(command.to_command()).await? {
             Reply::Done(result) => result,
             _ => Err(ApiError::new(
-                ErrorCode::UnsupportedVersion,
-                "the active controller runs an earlier release; finish the upgrade first",
+                ErrorCode::UnknownServerError,
+                "unexpected response type from the controller",
             )),
         }
     }

@@ -257,7 +257,7 @@ fn failing_store(reports: &[Report]) -> Option<Advice> {
         .iter()
         .all(|(_, error)| error.message.ends_with(NO_RACK))
     {
-        "set broker.rack on every broker, and upgrade those that run an older release"
+        "set broker.rack on every broker"
     } else {
         "if the errors continue, run `dohle check` on each broker to test the object store, and compare their zone.bucket.url; if the store is only slow, raise zone.bucket.timeout.ms"
     };

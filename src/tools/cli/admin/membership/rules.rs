@@ -19,9 +19,7 @@ pub enum Obstacle {
         "node {0} is not connected to the cluster: check the id, start the node, and wait until it is ready"
     )]
     NotConnected(i32),
-    #[error(
-        "node {0} has not finished joining the cluster, or runs a release before 0.6: check its log, and repeat the command"
-    )]
+    #[error("node {0} has not finished joining the cluster: check its log, and repeat the command")]
     Joining(i32),
     #[error("node {0} is the only voter: add another voter first")]
     LastVoter(i32),

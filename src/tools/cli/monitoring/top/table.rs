@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use clap::ValueEnum;
 use dohle_base::cold::ColdSort;
+use dohle_base::units::in_binary_unit;
 use dohle_client::record_json::object;
 use dohle_command::terminal::plain;
 use dohle_command::terminal::progress::grouped;
@@ -83,17 +84,11 @@ fn rate(value: f64) -> String {
     }
 }
 
-fn bytes(mut value: f64) -> String {
-    if value < 1024.0 {
-        return format!("{value:.0} B");
+fn bytes(value: f64) -> String {
+    match in_binary_unit(value) {
+        Some((size, unit)) => format!("{size:.1} {unit}"),
+        None => format!("{value:.0} B"),
     }
-    for unit in ["KiB", "MiB", "GiB"] {
-        value /= 1024.0;
-        if value < 1024.0 {
-            return format!("{value:.1} {unit}");
-        }
-    }
-    format!("{:.1} TiB", value / 1024.0)
 }
 
 impl Cell {

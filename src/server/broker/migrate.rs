@@ -51,7 +51,7 @@ fn stale_principals(image: &SecurityImage, super_users: &str) -> Vec<StalePrinci
     found.collect()
 }
 
-pub(crate) fn warn(image: &SecurityImage, config: &BrokerConfig) {
+pub(crate) fn warn_of_certificate_names(image: &SecurityImage, config: &BrokerConfig) {
     let found = stale_principals(image, &config.super_users);
     for StalePrincipal { user, now, by } in found.iter().take(NAMED) {
         let by: Vec<String> = by

@@ -5,21 +5,16 @@
 
 use uuid::Uuid;
 
-use crate::cluster::releases;
 use crate::image::MetadataImage;
 use crate::records::{ClusterRecord, Record};
 
-/// `None` if the cluster has a mark, a broker runs an earlier release, or a voter's directory is not known.
-pub fn decide(
+/// `None` if the cluster has a mark, or a voter's directory is not known.
+pub fn founding_mark(
     image: &MetadataImage,
     voters_directories: impl Iterator<Item = Option<Uuid>>,
 ) -> Option<Record> {
     let is_unmarked = image.founding().is_none() && !image.cluster_id().is_empty();
-    if !is_unmarked
-        || image
-            .brokers()
-            .any(|broker| broker.reads < releases::DELETED_OF_LINKS)
-    {
+    if !is_unmarked {
         return None;
     }
     let mut mark = 0;
@@ -36,31 +31,21 @@ pub fn decide(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, RegisterBroker};
     use crate::image::delta::MetadataDelta;
-    use crate::testing::{cluster_of, registration, run};
+    use crate::testing::cluster_of;
     use dohle_base::types::Zxid;
 
     #[test]
-    fn the_mark_is_set_once_after_the_last_upgrade() {
+    fn the_mark_is_set_once() {
         let known = || [1, 2].map(|id| Some(Uuid::from_u128(id))).into_iter();
         let mut image = cluster_of(&[(1, None), (2, None)]);
-        assert_eq!(decide(&image, known().chain([None])), None);
-        let mut mixed = image.clone();
-        let older = RegisterBroker {
-            reads: None,
-            incarnation: Uuid::from_u128(4),
-            ..registration(2, None)
-        };
-        run(&mut mixed, Command::RegisterBroker(older));
-        assert_eq!(decide(&mixed, known()), None);
-
-        let records = [decide(&image, known()).unwrap()];
+        assert_eq!(founding_mark(&image, known().chain([None])), None);
+        let records = [founding_mark(&image, known()).unwrap()];
         let zxid = Zxid(image.applied().0 + 1);
         image
             .replay_all(zxid, &records, &mut MetadataDelta::default())
             .unwrap();
         assert_eq!(image.founding(), Some(3));
-        assert_eq!(decide(&image, known()), None);
+        assert_eq!(founding_mark(&image, known()), None);
     }
 }

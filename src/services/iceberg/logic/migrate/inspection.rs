@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::drift::{Drifts, PLACEHOLDERS, SEARCH_MS, timestamp_ms};
-use crate::earlier_releases::KEY_SCHEMAS;
 use crate::error::Result;
 use crate::files::FileReader;
 use crate::inventory::{Inventory, LiveFile};
-use crate::key_changes::KeyFormat;
 use crate::key_survey::KeySurvey;
+use crate::migrate::KEY_SCHEMAS;
+use crate::migrate::KeyFormat;
 use crate::progress::Progress;
 use crate::rows::{
     KEY, KeyDecoder, Mode, TIMESTAMP, VALUE, ValueFormat, has_placeholder_in_text, is_placeholder,

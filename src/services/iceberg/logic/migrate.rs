@@ -1,10 +1,16 @@
-//! Reports the rows that an earlier release may have left wrong: before an upgrade, during it, or after a rollback.
+//! Reports the rows that an earlier release may have left wrong.
 //!
 //! Those releases compare keys as bytes within a partition, reject truncate events, and decode few embedded schemas.
 
+pub(crate) mod inspection;
+
+use serde::{Deserialize, Serialize};
+
 use crate::drift::Drifts;
+use crate::error::Result;
 use crate::key_survey::KeySurvey;
 use crate::progress::Progress;
+use crate::row_index::View;
 use crate::rows::{has_embedded_columns, stores_bytes};
 use dohle_iceberg_format::Schema;
 
@@ -14,8 +20,42 @@ const DEAD_LETTERS: &str = "an earlier release may have sent change events, such
 const UNDECODED: &str =
     "an earlier release stored values in kafka_value, and left their typed columns null";
 
+/// The rules by which a commit has compared keys. A job names them too, because release 0.6 otherwise applies the default.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum KeyFormat {
+    /// The key's bytes, within a partition.
+    #[default]
+    Bytes,
+    Decoded,
+}
+
+/// Adds the drifts of the previous commit, if that one has compared bytes.
+pub(crate) fn note_earlier_rules(
+    view: View<'_>,
+    keys: KeySurvey,
+    progress: &mut Progress,
+) -> Result<()> {
+    let table = view.table;
+    let previous = std::mem::replace(&mut progress.upserts.format, KeyFormat::Decoded);
+    if previous == KeyFormat::Bytes
+        && view.inventory.rows() > 0
+        && let Some(snapshot) = table.metadata().current_snapshot()
+    {
+        let commit = EarlierCommit {
+            progress: &table.progress,
+            schema: table.metadata().schema()?,
+            keys,
+            has_change_events: !progress.upserts.source.sources.is_empty(),
+            at_ms: snapshot.timestamp_ms,
+        };
+        let drifts = commit.drifts();
+        progress.upserts.drifts.add_all(&drifts);
+    }
+    Ok(())
+}
+
 /// The state of a table after a commit under the earlier rules.
-pub(crate) struct EarlierCommit<'a> {
+struct EarlierCommit<'a> {
     pub progress: &'a Progress,
     pub schema: &'a Schema,
     pub keys: KeySurvey,

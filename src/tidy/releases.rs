@@ -1,0 +1,68 @@
+//! Checks that the code describes only the current release, except where it converts stored data or serves a rolling upgrade.
+
+use std::path::Path;
+
+use super::{Source, report, sources};
+
+const PHRASES: [&str; 9] = [
+    "earlier release",
+    "early release",
+    "old release",
+    "older release",
+    "previous release",
+    "release before",
+    "releases before",
+    "release 0.",
+    "dohle 0.",
+];
+
+/// The names of the files and folders that convert stored data, or that translate for the previous release.
+const EDGE_MODULES: [&str; 2] = ["migrate", "previous_release"];
+
+/// These files give data the form or the name that release 0.6 expects. The next metadata and storage formats empty this list.
+const DISGUISES: [&str; 15] = [
+    "metadata/controller/records/services.rs",
+    "metadata/driver/zab_link/handshake.rs",
+    "metadata/zab/extension.rs",
+    "metadata/zab_log/epoch_files.rs",
+    "partitions/driver/isr_sender.rs",
+    "partitions/log/directory/replica_store/kept.rs",
+    "partitions/log/partition/sync_stamp.rs",
+    "partitions/log/producers/earlier_batches.rs",
+    "partitions/log/producers/expiry_marker.rs",
+    "partitions/log/startup/resume_point.rs",
+    "partitions/logic/repair.rs",
+    "server/broker/option_drift/mixed_releases.rs",
+    "server/broker/option_drift/node_options.rs",
+    "server/broker/option_drift/omissions.rs",
+    "services/tiered/service/topic_restore/brokers.rs",
+];
+
+fn is_exempt(source: &Source) -> bool {
+    let mut names = source.path.iter().map(|name| name.to_string_lossy());
+    names.any(|name| EDGE_MODULES.iter().any(|edge| name.starts_with(edge)))
+        || DISGUISES.iter().any(|path| source.path == Path::new(path))
+        || source.is_test()
+        || source.path.starts_with("testing")
+        || source.module() == "tidy"
+}
+
+#[test]
+fn only_migrations_and_edge_modules_mention_earlier_releases() {
+    let mut broken = Vec::new();
+    for source in sources().iter().filter(|source| !is_exempt(source)) {
+        // A phrase may continue on the next line of a comment.
+        let words = source
+            .lines
+            .iter()
+            .flat_map(|(_, line)| line.split_whitespace());
+        let words = Vec::from_iter(words.filter(|word| !word.starts_with("//")));
+        let text = words.join(" ").to_lowercase();
+        let found = PHRASES.iter().filter(|phrase| text.contains(**phrase));
+        broken.extend(found.map(|phrase| format!("src/{}: {phrase}", source.path.display())));
+    }
+    report(
+        "describe the current behavior, or move the code to `migrate.rs` or `previous_release.rs`",
+        broken,
+    );
+}
