@@ -573,6 +573,8 @@ fn an_unused_option_is_documented_as_unused() {
         .chain(topics.iter().copied())
         // The broker reads it by name, because it cannot depend on the registry.
         .filter(|(spec, _)| spec.name != "schema.registry.listen")
+        // The controller reads the cluster's values of the grace periods by name.
+        .filter(|(spec, _)| !spec.name.ends_with(".grace.ms"))
         // Its whole effect is that validation permits a change.
         .filter(|(spec, _)| spec.name != "remote.log.delete.on.disable")
         .filter(|(spec, is_read)| *is_read == spec.doc.to_lowercase().contains("without effect"))

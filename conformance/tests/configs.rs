@@ -45,6 +45,10 @@ const OTHER_DEFAULTS: &[(&str, &str)] = &[
         "a broker whose process has ended is fenced at once, and silence is noticed over a link, not a poll",
     ),
     (
+        "default.replication.factor",
+        "a topic survives the loss of a disk",
+    ),
+    (
         "listeners",
         "this machine only, until somebody says otherwise",
     ),

@@ -115,7 +115,55 @@ fn a_snapshot_from_before_a_flush_that_bypassed_the_journal_does_not_start() {
     broker.kill();
     fs::write(&file, old).unwrap();
     broker.restart(options);
-    await_log(&broker, "the journal's volume shows a later run");
+    await_log(&broker, "another volume shows a later run");
+}
+
+/// A single node with one partition of `orders` in each of two directories.
+fn with_two_directories() -> (BrokerProcess, &'static str) {
+    let options = "log.dirs=first,second";
+    let broker = BrokerProcess::start(options);
+    broker.run("topics create orders --partitions 2", "created");
+    broker.run("produce orders one --partition 0", "");
+    broker.run("produce orders two --partition 1", "");
+    (broker, options)
+}
+
+#[test]
+fn an_old_snapshot_of_the_first_of_two_directories_starts_only_with_consent() {
+    let (mut broker, options) = with_two_directories();
+    let [first, snapshot] = ["first", "snapshot"].map(|name| broker.dir.path().join(name));
+    assert!(broker.stop());
+    copy(&first, &snapshot);
+    restart(&mut broker, options);
+    broker.kill();
+    fs::remove_dir_all(&first).unwrap();
+    fs::rename(&snapshot, &first).unwrap();
+    broker.restart(options);
+    await_log(&broker, "another volume shows a later run");
+    fs::write(first.join("accept-lost-records"), "").unwrap();
+    restart(&mut broker, options);
+    assert!(broker.stop());
+    restart(&mut broker, options);
+}
+
+#[test]
+fn the_mount_point_of_a_missing_volume_gets_no_only_replica() {
+    let (mut broker, options) = with_two_directories();
+    let [second, volume] = ["second", "volume"].map(|name| broker.dir.path().join(name));
+    assert!(broker.stop());
+    fs::rename(&second, &volume).unwrap();
+    restart(&mut broker, options);
+    broker.wait_for("/health/in-sync", "offline replicas: 1");
+    broker.run("topics create later --partitions 2", "created");
+    broker.run("produce later three --partition 0", "");
+    broker.run("produce later four --partition 1", "");
+    assert!(broker.stop());
+    fs::remove_dir_all(&second).unwrap();
+    fs::rename(&volume, &second).unwrap();
+    restart(&mut broker, options);
+    broker.wait_for("/health/in-sync", " 200 ");
+    await_output(&broker, "consume later --raw --partition 0", "three\n");
+    await_output(&broker, "consume later --raw --partition 1", "four\n");
 }
 
 #[test]
@@ -177,11 +225,7 @@ fn an_import_on_an_emptied_voter_of_a_running_cluster_fails() {
 
 #[test]
 fn a_failed_disk_fails_the_in_sync_check_and_the_shutdown() {
-    let options = "log.dirs=first,second";
-    let mut broker = BrokerProcess::start(options);
-    broker.run("topics create orders --partitions 2", "created");
-    broker.run("produce orders one --partition 0", "");
-    broker.run("produce orders two --partition 1", "");
+    let (mut broker, options) = with_two_directories();
     broker.wait_for("/health/in-sync", " 200 ");
     let [second, away] = ["second", "away"].map(|name| broker.dir.path().join(name));
     fs::rename(&second, away).unwrap();

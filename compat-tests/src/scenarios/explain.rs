@@ -151,6 +151,8 @@ fn causes() -> Result<()> {
     let overview = cluster.http_get(1, "/console")?;
     ensure!(overview.contains(leaderless), "{overview}");
     cluster.tell(&["restart", "3"])?;
+    asker.hears("", "topic alone has only one replica")?;
+    asker.types("topics delete alone --yes")?;
     asker.hears("", WELL)?;
     slow_replica(&cluster, &asker)?;
     retention(&asker)?;

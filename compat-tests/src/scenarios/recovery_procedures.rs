@@ -51,7 +51,7 @@ const PROCEDURES: &[Named] = &[
 #[rustfmt::skip]
 const SECTIONS: &[(&str, usize, &[&str])] = &[
     ("Recovery", 1, &["recovery::missing_and_damaged_objects"]),
-    ("A disk", 0, &["recovery::a_disk_and_a_majority"]),
+    ("A disk", 2, &["recovery::a_disk_and_a_majority"]),
     ("The last in-sync replica", 4, &["manual::docs/backup", "tiered::explain_reports_the_backup"]),
     ("Records that are damaged on every replica", 2, &["recovery::damaged_records_are_restored", "recovery::a_damaged_file_is_replaced", "recovery::damaged_records_are_skipped", "damage::skip_keeps_transaction_outcomes"]),
     ("An object in the bucket", 2, &["recovery::missing_and_damaged_objects"]),

@@ -339,7 +339,7 @@ fn has_records(store: &Store, topic: &str) -> Result<bool> {
 fn purge_and_expiry(_shared: &str) -> Result<()> {
     let store = Store::folder()?;
     let broker = start(&store, &[])?;
-    let expire = "configs set broker remote.log.backup.grace.ms=500";
+    let expire = "configs set broker remote.log.backup.grace.ms=500ms";
     for (topics, ends) in [
         (
             ["a", "b"],

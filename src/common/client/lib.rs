@@ -378,10 +378,10 @@ impl Client {
         })
     }
 
-    /// The SCRAM mechanism with which this client logs in.
-    pub fn scram_mechanism(&self) -> Option<dohle_security::scram::ScramMechanism> {
+    /// The SCRAM user and mechanism with which this client logs in.
+    pub fn scram_login(&self) -> Option<(&str, dohle_security::scram::ScramMechanism)> {
         match &self.options.login {
-            Some(Login::Scram(user)) => Some(user.mechanism),
+            Some(Login::Scram(user)) => Some((&user.name, user.mechanism)),
             _ => None,
         }
     }

@@ -1,6 +1,6 @@
 //! The notation of ACLs and quotas, shared by the `declared.*` options, the command line and the console.
 
-use std::net::IpAddr;
+use core::net::IpAddr;
 use std::str::FromStr;
 
 use crate::acl::{WILDCARD, is_host};

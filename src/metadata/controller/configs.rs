@@ -205,7 +205,12 @@ fn change(
             continue;
         }
         check_min_insync_replicas(image, resource, &key, value.as_deref())?;
-        if resource.kind == ConfigResourceType::Broker && key.as_str() == MIN_INSYNC_REPLICAS {
+        // AlterConfigs repeats every stored value, which is no choice.
+        let is_repeated = ops.is_empty() && overrides.get(&key) == value.as_ref();
+        if resource.kind == ConfigResourceType::Broker
+            && key.as_str() == MIN_INSYNC_REPLICAS
+            && !is_repeated
+        {
             records.push(topics::replication::on_minimum_changed(value.is_some()));
         }
         match &value {

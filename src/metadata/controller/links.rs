@@ -351,6 +351,7 @@ fn mirror(
     let mut records = create_mirror_topic(image, wanted, !is_restored, factor, env)?;
     mark_mirrored(&mut records, &wanted.epochs);
     records.extend(topics::replication::mark_as_growing(
+        image,
         &wanted.name,
         factor,
         env.settings,

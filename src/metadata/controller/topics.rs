@@ -138,6 +138,7 @@ pub fn create(
             add(&|image| replication::on_creation(image, &topic.name, env.settings));
             if topic.replication_factor == -1 && topic.assignments.is_empty() {
                 records.extend(replication::mark_as_growing(
+                    &image,
                     &topic.name,
                     created.replication_factor,
                     env.settings,

@@ -54,7 +54,7 @@ use handshake::{Opening, Terms};
 use links::{Claim, Links};
 pub use options::{LinkError, LinkOptions};
 pub use outbound::{Closed, Outbound};
-pub use reach::RemotePeers;
+pub use reach::{LoneNode, RemotePeers};
 
 use dohle_base::metrics::{Collect, Metrics, Samples, table};
 use dohle_base::types::NodeId;

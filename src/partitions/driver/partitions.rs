@@ -11,6 +11,7 @@ mod losses;
 mod lost_replicas;
 mod placement;
 mod quorum_acks;
+pub mod retention;
 pub mod retention_changes;
 mod table_waits;
 mod topic_configs;

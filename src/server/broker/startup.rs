@@ -89,6 +89,9 @@ pub(crate) async fn start_node(
     let directories = logs.claim(me, Some(image.cluster_id()))?;
     dohle_zab_log::rescue::discard(&RealStorage, logs.online_paths());
     logs.copy_identities(&RealStorage);
+    if !has_other_voters(config) {
+        logs.record_first_run();
+    }
     let own = OwnOptions::new(config, metadata.incarnation());
     let mut resolver = LiveConfig::new(config, own.clone());
     resolver.warn_of_ignored(&image);
@@ -163,6 +166,11 @@ pub(crate) async fn start_node(
     Ok((context, bound))
 }
 
+fn has_other_voters(config: &BrokerConfig) -> bool {
+    let mut voters = config.ensemble_voters.iter();
+    voters.any(|voter| voter.node != config.node_id)
+}
+
 /// Locks the log directories and repairs the metadata log.
 fn open_log_dirs(
     config: &BrokerConfig,
@@ -173,8 +181,7 @@ fn open_log_dirs(
     let storage: Arc<dyn Storage> = Arc::new(RealStorage);
     // Kafka's APIs report and accept absolute paths.
     let log_dirs = config.log_dirs.iter().map(|dir| absolute(dir));
-    let mut voters = config.ensemble_voters.iter();
-    let has_others = voters.any(|voter| voter.node != me.0);
+    let has_others = has_other_voters(config);
     let logs = LogManager::open(storage, log_dirs.collect())?.admitting(Admitted {
         other_files: config.log_dirs_allow_other_files,
         lost_metadata: has_others,

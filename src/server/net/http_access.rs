@@ -116,7 +116,7 @@ impl Access {
             identity: crate::node_identity::of(config),
             registration: Registration::new(config),
             token: config.http_token.clone(),
-            metrics_token: LoginOptions::of(config).metrics_token,
+            metrics_token: LoginOptions::of(config).http_metrics_token,
             failure_delay: Duration::from_millis(
                 u64::try_from(config.connection_failed_authentication_delay_ms).unwrap_or(0),
             ),

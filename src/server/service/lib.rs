@@ -66,6 +66,25 @@ pub struct Context {
 }
 
 impl Context {
+    /// Runs `work`, which never returns, until the shutdown. The result waits until the task has released the node.
+    pub fn spawn(
+        &self,
+        task: &'static str,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) -> Stop {
+        let mut shutdown = self.shutdown.clone();
+        let work = async move {
+            tokio::select! {
+                () = work => {}
+                // A dropped sender also means shutdown.
+                _ = shutdown.wait_for(|stopping| *stopping) => {}
+            }
+        };
+        let handle = tokio::spawn(self.node.supervisor().until_shutdown(task, work));
+        // The supervisor reports a panic.
+        Stop::new(async move { drop(handle.await) })
+    }
+
     /// Sends the reads below a partition's local log start to `log`. Only one service can do so. Unlike the other hooks, this one is
     /// registered in `Service::start`, because it needs the log directories.
     pub fn serve_remote_reads(&self, log: Arc<dyn RemoteLog>) {

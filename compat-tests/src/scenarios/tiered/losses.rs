@@ -546,7 +546,7 @@ pub fn once_compacted() -> Result<()> {
     })?;
     run(
         &node,
-        "topics alter t --config cleanup.policy=delete --config remote.storage.enable=true",
+        "topics alter t --config cleanup.policy=delete --config remote.storage.enable=true --yes",
     )?;
     wait_for_backup(&node)?;
     node.end(Signal::TERM)?;

@@ -337,7 +337,7 @@ fn expiry(_shared: &str) -> Result<()> {
     ensure_refused(&broker, "topics restore orders", "no deleted topic orders")?;
 
     delete_again()?;
-    run(&broker, "configs set broker log.deletion.grace.ms=500")?;
+    run(&broker, "configs set broker log.deletion.grace.ms=500ms")?;
     wait_until_gone(&broker)?;
     ensure_refused(&broker, "topics restore orders", "no deleted topic orders")
 }

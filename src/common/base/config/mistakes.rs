@@ -137,11 +137,12 @@ pub(super) fn topic_option(
     })
 }
 
-/// Describes a retention such as `30`, whose author probably meant days or gibibytes. A local retention deletes no record.
+/// Describes a retention or a grace period such as `30`, whose author probably meant days or gibibytes. A local retention deletes no record.
 pub fn missing_unit(option: &str, value: &str) -> Option<String> {
     let number = value.trim().parse::<u16>().ok();
     let number = number.filter(|number| (1..1000).contains(number))?;
-    let (kind, unit) = option.rsplit_once("retention.")?;
+    let mut words = ["retention.", "grace."].into_iter();
+    let (kind, unit) = words.find_map(|word| option.rsplit_once(word))?;
     match unit {
         _ if kind.ends_with("local.") => None,
         "ms" => Some(format!(

@@ -15,7 +15,7 @@ pub const AUTHORIZER: &str = "authorizer.class.name";
 pub const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
 /// Its published value is empty if tiered storage is disabled.
 pub const STORE: &str = "remote.log.storage.url";
-const RETENTION_MS: &str = "log.retention.ms";
+pub const RETENTION_MS: &str = "log.retention.ms";
 /// Published only for each listener, under its name with that listener's prefix.
 const CLIENT_AUTH: &str = "ssl.client.auth";
 const BROKER_LISTENER: &str = "inter.broker.listener.name";
@@ -162,6 +162,17 @@ pub fn canonical(name: &str) -> &str {
         "log.retention.hours" | "log.retention.minutes" => RETENTION_MS,
         name => name,
     }
+}
+
+/// The lines that set the retention by time. The first overrides the others.
+pub fn retention_lines(config: &BrokerConfig) -> Vec<String> {
+    let config = config.before_changes();
+    let names = [RETENTION_MS, "log.retention.minutes", "log.retention.hours"];
+    let set = names
+        .into_iter()
+        .filter(|name| config.origin(name).is_some());
+    set.filter_map(|name| Some(format!("{name}={}", config.get(name)?)))
+        .collect()
 }
 
 /// The scoped options that a node's static configuration sets.

@@ -9,6 +9,7 @@
 //! Edge brokers and dedicated controllers have no say. A broker that is down keeps its say. A dynamic config overrides the result.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
 
 use minicbor::{Decode, Encode};
 
@@ -196,6 +197,13 @@ impl MetadataImage {
     /// The options that a registered broker has last published.
     pub fn static_options(&self, id: NodeId) -> Option<&StaticOptions> {
         self.cluster_options().published.get(&id)
+    }
+
+    /// The highest value of a numeric option, if the files of all brokers that have a say name one.
+    pub(crate) fn named_by_all_brokers<T: FromStr + Ord>(&self, option: &str) -> Option<T> {
+        let named = |id: &NodeId| self.static_options(*id)?.named.get(option)?.parse().ok();
+        let values: Option<Vec<T>> = self.cluster_options().voters.iter().map(named).collect();
+        values?.into_iter().max()
     }
 
     /// Like `static_options`, if the registered process has published them.

@@ -158,6 +158,7 @@ pub(super) fn static_options(
     }
     named.retain(|name, value| scope::of(name) != Scope::Node && value != scope::default(name));
     Some(StaticOptions {
+        overridden_lines: Vec::new(),
         process,
         named,
         has_backup: bucket_ms.is_some(),

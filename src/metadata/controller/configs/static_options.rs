@@ -10,7 +10,7 @@ use super::previous_release;
 use crate::command::Command;
 use crate::image::{BrokerRegistration, MetadataImage};
 use crate::records::services::{OpaqueRecord, ServiceRecord};
-use dohle_base::config::scope::{self, AUTHORIZER, Safer, Values};
+use dohle_base::config::scope::{self, AUTHORIZER, RETENTION_MS, Safer, Values};
 use dohle_base::config::{BrokerConfig, ConfigOverrides};
 use dohle_base::types::NodeId;
 
@@ -27,6 +27,9 @@ pub struct StaticOptions {
     /// `process.roles` is unset, and the node was a dedicated controller when it last had that option.
     #[n(3)]
     pub(crate) is_former_controller: bool,
+    /// The retention lines that have no effect, because another line overrides them or has done so.
+    #[n(4)]
+    pub(super) overridden_lines: Vec<String>,
 }
 
 impl ServiceRecord for StaticOptions {
@@ -69,6 +72,7 @@ impl OpaqueRecord for LastRole {}
 pub struct OwnOptions {
     id: NodeId,
     own: StaticOptions,
+    retention_lines: Vec<String>,
     is_broker: bool,
     is_edge: bool,
     lacks_roles: bool,
@@ -76,20 +80,40 @@ pub struct OwnOptions {
 
 impl OwnOptions {
     pub fn new(config: &BrokerConfig, incarnation: Uuid) -> Self {
+        let retention_lines = scope::retention_lines(config);
         let own = StaticOptions {
             process: incarnation.as_u64_pair().1,
             named: scope::named(config),
             has_backup: config.remote_log_storage_system_enable
                 && config.remote_log_backup_interval_ms >= 0,
             is_former_controller: false,
+            overridden_lines: retention_lines.iter().skip(1).cloned().collect(),
         };
         Self {
             id: NodeId(config.node_id),
             own,
+            retention_lines,
             is_broker: config.process_roles != ["controller"],
             is_edge: config.observer_topics.is_some(),
             lacks_roles: config.process_roles.is_empty(),
         }
+    }
+
+    /// The options that count for the cluster. Kafka's sample file has `log.retention.hours=168`, so a lost `log.retention.ms` often uncovers
+    /// that line. Such a line is no new value.
+    fn counted(&self, image: &MetadataImage) -> StaticOptions {
+        let mut own = self.own.clone();
+        let before = image
+            .static_options(self.id)
+            .zip(self.retention_lines.first());
+        let is_uncovered =
+            before.is_some_and(|(before, line)| before.overridden_lines.contains(line));
+        let applied = image.cluster_option(RETENTION_MS);
+        if is_uncovered && !Safer::Higher.covers(own.value(RETENTION_MS), applied) {
+            own.named.remove(RETENTION_MS);
+            own.overridden_lines.clone_from(&self.retention_lines);
+        }
+        own
     }
 
     /// The commands to submit next. Repeat until there are none. `has_peers` is false for a node that no other node can join.
@@ -106,7 +130,7 @@ impl OwnOptions {
             || previous_release::is_former_controller(image, self.id);
         let own = StaticOptions {
             is_former_controller: self.lacks_roles && was_controller,
-            ..self.own.clone()
+            ..self.counted(image)
         };
         let mut commands = Vec::new();
         if self.is_broker && stored.as_ref() != Some(&own) {
@@ -129,7 +153,7 @@ impl OwnOptions {
         let is_known = cluster.voters.contains(&self.id)
             && image.static_options(self.id).map(|own| own.process) == Some(self.own.process);
         if self.is_broker && !self.is_edge && !is_known {
-            cluster = Cow::Owned(cluster.with_broker(image, self.id, &self.own));
+            cluster = Cow::Owned(cluster.with_broker(image, self.id, &self.counted(image)));
         }
         // An edge broker's own copies may expire sooner than the cluster's replicas.
         let has_own_retention = self.is_edge && image.load(self.id).replicas == 0;

@@ -40,12 +40,16 @@ pub fn alter(
     (records, results)
 }
 
-/// Whether the reassignment removes replicas from a topic that would gain them again.
+/// Whether the reassignment removes replicas from a topic that would gain them again. A drain does not choose a replication factor.
 fn ends_growth(image: &MetadataImage, requested: &Reassignment) -> bool {
     let state = image.partition(&requested.topic, requested.partition);
     let change = state.zip(requested.replicas.as_ref());
+    let is_draining = |id: &&NodeId| image.broker(**id).is_some_and(|broker| broker.draining);
     image.links().wanted_replicas(&requested.topic).is_some()
-        && change.is_some_and(|(state, target)| target.len() < state.replication_factor())
+        && change.is_some_and(|(state, target)| {
+            let leaving = state.replicas.iter().filter(is_draining).count();
+            target.len() + leaving < state.replication_factor()
+        })
 }
 
 fn alter_one(

@@ -25,9 +25,15 @@ const IN_SYNC: usize = 2;
 /// Limits the size of one proposal.
 const MAX_TOPICS_PER_COMMAND: usize = 1_000;
 
-/// The replication factor of a new topic that names none. `configured` is `default.replication.factor`.
+/// The replication factor of a new topic that names none. `configured` is this node's `default.replication.factor`.
 pub fn default_factor(image: &MetadataImage, configured: Option<i16>) -> i16 {
-    configured.unwrap_or_else(|| usable_brokers(image).clamp(1, REPLICAS) as i16)
+    let chosen = chosen_factor(image, configured);
+    chosen.unwrap_or_else(|| usable_brokers(image).clamp(1, REPLICAS) as i16)
+}
+
+/// The brokers' files count too, because those of dedicated controllers often have no topic options.
+fn chosen_factor(image: &MetadataImage, configured: Option<i16>) -> Option<i16> {
+    configured.or_else(|| image.named_by_all_brokers("default.replication.factor"))
 }
 
 /// A fenced broker counts, so that a topic that is created during a restart has no fewer replicas.
@@ -37,9 +43,15 @@ fn usable_brokers(image: &MetadataImage) -> usize {
 }
 
 /// The record that lets a new topic with the default replication factor gain replicas.
-pub(crate) fn mark_as_growing(name: &str, factor: i16, settings: &Settings) -> Option<Record> {
+pub(crate) fn mark_as_growing(
+    image: &MetadataImage,
+    name: &str,
+    factor: i16,
+    settings: &Settings,
+) -> Option<Record> {
     let wanted = REPLICAS as i16;
-    let grows = settings.default_replication_factor.is_none() && factor < wanted;
+    let grows =
+        chosen_factor(image, settings.default_replication_factor).is_none() && factor < wanted;
     grows.then(|| links::copies(name, Some(wanted)))
 }
 
@@ -84,13 +96,17 @@ pub(crate) fn on_minimum_changed(is_set: bool) -> Record {
     ChosenMinimum::to_record(&(), is_set.then_some(&ChosenMinimum {}))
 }
 
+/// Whether the cluster's minimum is the operator's choice. It is not if the cluster has stored 1 and the files name a higher value.
 fn is_minimum_chosen(image: &MetadataImage, settings: &Settings) -> bool {
+    let named = (settings.is_min_insync_replicas_set)
+        .then_some(settings.min_insync_replicas)
+        .or_else(|| image.named_by_all_brokers(MIN_INSYNC_REPLICAS));
     let stored = image.configs(ConfigResourceType::Broker, "");
-    settings.is_min_insync_replicas_set
-        || image.has_service_record::<ChosenMinimum>(&())
-        || stored
-            .get(MIN_INSYNC_REPLICAS)
-            .is_some_and(|value| value.trim() != "1")
+    let stored = stored.get(MIN_INSYNC_REPLICAS);
+    let stored = stored.and_then(|value| value.trim().parse().ok());
+    image.has_service_record::<ChosenMinimum>(&())
+        || named == Some(1)
+        || stored.or(named).is_some_and(|minimum| minimum > 1)
 }
 
 fn has_all_replicas(state: &PartitionState) -> bool {

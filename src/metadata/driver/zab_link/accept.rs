@@ -17,10 +17,7 @@ use super::handshake::{Acceptor, Opening, Refusal, voters_frame, welcome_frame};
 use super::incumbent::Verdict;
 use super::links::Claim;
 use super::owner::Owner;
-use super::{
-    Address, Closed, LinkError, LinkEvent, LinkOptions, RemotePeers, Shared, encryption, owner,
-    pairs,
-};
+use super::{Address, Closed, LinkError, LinkEvent, LinkOptions, Shared, encryption, owner, pairs};
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
 use dohle_host::listen::{listen, resolve};
@@ -87,8 +84,6 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
     let logged = Arc::new(Mutex::new(LoggedRejections::default()));
     // An unsecured listener that admits other machines trusts every peer, and a warning about that is logged at startup.
     let is_local = socket.local_addr().is_ok_and(|own| own.ip().is_loopback());
-    let is_local_only = !shared.options.is_secured()
-        && (is_local || shared.options.remote_peers == RemotePeers::Rejected);
     loop {
         tokio::select! {
             accepted = socket.accept() => match accepted {
@@ -102,6 +97,8 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
                         shared.refused(None, address.to_string(), &failure);
                         continue;
                     };
+                    let is_local_only = !shared.options.is_secured()
+                        && (is_local || shared.options.rejects_remote_peers(&shared.image.load()));
                     connections.spawn(boxed(async move {
                         let welcomed = tokio::select! {
                             welcomed = welcome(&shared, tcp, is_local_only) => welcomed,

@@ -9,10 +9,11 @@ use super::Address;
 use super::credentials::{ALTERNATE, Credentials, Stage};
 use super::gate::Gate;
 use super::outbound::Limits;
-use super::reach::{RemotePeers, bypasses_logins};
+use super::reach::{LoneNode, RemotePeers, bypasses_logins};
 use super::secret::{Secret, stage_of};
 use super::tls::{Tls, TlsError, TlsFiles};
 use dohle_base::config::{BrokerConfig, EnsembleVoter};
+use dohle_controller::MetadataImage;
 
 const ALTERNATE_FILE: &str = "ensemble.secret.alternate.file";
 const MIN_SECRET_CHARS: usize = 16;
@@ -62,6 +63,7 @@ pub struct LinkOptions {
     /// Decides which certificates are admitted.
     pub gate: Gate,
     pub remote_peers: RemotePeers,
+    pub lone_node: Option<LoneNode>,
     pub limits: Limits,
     /// A peer counts as lost if its machine does not respond, or its process reads nothing, for this long.
     pub silence: Duration,
@@ -80,6 +82,7 @@ impl LinkOptions {
             tls: tls(config)?,
             gate: Gate::of(config)?,
             remote_peers: RemotePeers::of(config, is_loopback),
+            lone_node: LoneNode::of(config, is_loopback),
             limits: Limits {
                 message_bytes: usize::try_from(config.ensemble_max_message_bytes).unwrap_or(0),
                 queue_bytes: usize::try_from(config.ensemble_link_queue_bytes).unwrap_or(0),
@@ -121,6 +124,13 @@ impl LinkOptions {
     /// Whether every peer needs the secret or a certificate.
     pub fn is_secured(&self) -> bool {
         self.credentials().is_secured()
+    }
+
+    /// Whether an unsecured port closes the connections of other machines.
+    pub(super) fn rejects_remote_peers(&self, image: &MetadataImage) -> bool {
+        let mut lone = self.lone_node.iter();
+        self.remote_peers == RemotePeers::Rejected
+            || lone.any(|node| node.rejects_remote_peers(image, is_loopback))
     }
 
     /// Whether other machines can reach the port without authentication.

@@ -2,7 +2,11 @@
 //!
 //! A peer has full access, so such a connection must not be a way around the logins and ACLs of the Kafka listeners.
 
-use dohle_base::config::{BrokerConfig, PlaintextPeers};
+use std::sync::Arc;
+
+use dohle_base::config::{BrokerConfig, ConfigOverrides, PlaintextPeers};
+use dohle_controller::MetadataImage;
+use dohle_controller::records::ConfigResourceType::Broker;
 use dohle_security::authorizer::{self, Authorizer};
 
 /// The treatment of peers on other machines, while a node requires neither the secret nor TLS.
@@ -27,17 +31,50 @@ impl RemotePeers {
     }
 }
 
+/// The options of a node that admits remote peers only by default, and knows of none.
+#[derive(Debug, Clone)]
+pub struct LoneNode(Arc<BrokerConfig>);
+
+impl LoneNode {
+    pub(super) fn of(config: &BrokerConfig, is_loopback: impl Fn(&str) -> bool) -> Option<Self> {
+        let is_lone = config.ensemble_plaintext == PlaintextPeers::UnlessClientsLogIn
+            && !has_remote_voters(config, is_loopback);
+        is_lone.then(|| Self(Arc::new(config.clone())))
+    }
+
+    /// Whether a stored or dynamic option protects the node's clients, although its file may lack the line. The brokers of an existing cluster
+    /// stay admitted, so that a change of the metadata cannot split the cluster.
+    pub(super) fn rejects_remote_peers(
+        &self,
+        image: &MetadataImage,
+        is_loopback: impl Fn(&str) -> bool,
+    ) -> bool {
+        let id = self.0.node_id;
+        let mut stored = ConfigOverrides::new();
+        for name in image.cluster_option_names() {
+            stored.insert(name, image.cluster_option(name).into());
+        }
+        let own = image.configs(Broker, &id.to_string());
+        let applied = self.0.with_stored(&stored, image.configs(Broker, ""), own);
+        image.brokers().all(|broker| broker.id.0 == id) && needs_login(&applied, is_loopback)
+    }
+}
+
 /// Whether the node has to reach a voter on another machine without a credential, although its own clients need one.
 pub(super) fn bypasses_logins(config: &BrokerConfig, is_loopback: impl Fn(&str) -> bool) -> bool {
+    config.ensemble_plaintext != PlaintextPeers::Admitted
+        && needs_login(config, &is_loopback)
+        && has_remote_voters(config, is_loopback)
+}
+
+fn has_remote_voters(config: &BrokerConfig, is_loopback: impl Fn(&str) -> bool) -> bool {
     let voters = config.ensemble_voters.iter();
     let others = voters.filter(|voter| voter.node != config.node_id);
     let servers = config.ensemble_bootstrap_servers.iter();
     let mut hosts = others
         .map(|voter| voter.host.as_str())
         .chain(servers.map(|server| server.host.as_str()));
-    config.ensemble_plaintext != PlaintextPeers::Admitted
-        && needs_login(config, &is_loopback)
-        && hosts.any(|host| !is_loopback(host))
+    hosts.any(|host| !is_loopback(host))
 }
 
 /// Whether the options deny full access to an anonymous client on another machine.
@@ -61,6 +98,8 @@ fn needs_login(config: &BrokerConfig, is_loopback: impl Fn(&str) -> bool) -> boo
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dohle_controller::static_options::OwnOptions;
+    use dohle_controller::testing::{cluster_of, publish_options};
 
     const LOGIN: &str = "listeners=SASL_PLAINTEXT://:1 sasl.enabled.mechanisms=SCRAM-SHA-256";
     const ACLS: &str =
@@ -98,6 +137,27 @@ mod tests {
         ] {
             let config = config(&format!("ensemble.plaintext=auto {words}"));
             assert_eq!(RemotePeers::of(&config, is_loopback), expected, "{words}");
+        }
+    }
+
+    #[test]
+    fn an_omitted_authorizer_does_not_open_the_port_of_a_lone_node() {
+        let omitted = config("ensemble.plaintext=auto");
+        let lone = LoneNode::of(&omitted, is_loopback).unwrap();
+        for (brokers, expected) in [(&[(1, None)][..], true), (&[(1, None), (2, None)], false)] {
+            let mut image = cluster_of(brokers);
+            assert!(!lone.rejects_remote_peers(&image, is_loopback));
+            for (id, _) in brokers {
+                let before = config(&format!("node.id={id} {ACLS}"));
+                let broker = image.brokers().find(|broker| broker.id.0 == *id);
+                let own = OwnOptions::new(&before, broker.unwrap().incarnation);
+                publish_options(&mut image, &own);
+            }
+            assert_eq!(lone.rejects_remote_peers(&image, is_loopback), expected);
+        }
+        for words in ["ensemble.plaintext=true", "ensemble.voters=1@a:3,2@b:3"] {
+            let config = config(&format!("ensemble.plaintext=auto {words}"));
+            assert!(LoneNode::of(&config, is_loopback).is_none(), "{words}");
         }
     }
 

@@ -56,6 +56,7 @@ fn options() -> LinkOptions {
         tls: None,
         gate: Gate::of(&BrokerConfig::default()).unwrap(),
         remote_peers: RemotePeers::Unreachable,
+        lone_node: None,
         limits: Limits {
             message_bytes: MESSAGE_BYTES,
             queue_bytes: QUEUE_BYTES,

@@ -8,9 +8,9 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
+use super::retention::{delete_old_segments, delete_old_segments_of};
 use super::{Partitions, Slot};
 use crate::partition::Partition;
-use crate::storage::maintenance::{delete_old_segments, delete_old_segments_of};
 use dohle_base::kept_log::{KeptKind, KeptLog};
 use dohle_base::parallel;
 use dohle_base::types::{PartitionId, TimestampMs, TopicId, TopicPartition};

@@ -312,7 +312,18 @@ impl Partitions {
             ));
         }
         let mut last = io::Error::other(LogDirOffline);
-        for dir in self.dirs_for_new_log() {
+        let mut dirs = self.dirs_for_new_log();
+        // While replicas wait for a missing directory, an empty one may be its mount point. Mounting the volume would hide an only replica.
+        if is_new
+            && assigned.is_none()
+            && state.replicas.len() == 1
+            && dirs.iter().any(|dir| dir.log_count() == 0)
+            && self.dirs.all_online()
+            && self.offline_count() > 0
+        {
+            dirs.sort_by_key(|dir| dir.log_count() == 0);
+        }
+        for dir in dirs {
             match self.logs.create(name, id, config.clone(), &dir) {
                 Ok(log) => return Ok(log),
                 Err(error) => last = error,

@@ -3,33 +3,13 @@
 //! Each partition has *accepted* limits, and applies no retention while its config has shorter ones. The service that grants grace periods accepts the
 //! new limits once the metadata has a period for them. Without that service, nothing waits.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
-
-use parking_lot::Mutex;
-use tokio::sync::Notify;
+use std::sync::Arc;
 
 use super::Partitions;
 use crate::partition::Partition;
+use crate::storage::upkeep::Limits;
 use dohle_base::types::TopicId;
 use dohle_log::RetentionLimits;
-
-type Limits = BTreeMap<TopicId, RetentionLimits>;
-
-#[derive(Debug, Default)]
-pub(crate) struct RetentionChanges {
-    /// The checkpoints as of the start. Unset without the service.
-    at_start: OnceLock<Limits>,
-    /// The content of the checkpoints. Locked while they are written.
-    stored: Mutex<Limits>,
-    changed: Notify,
-}
-
-impl RetentionChanges {
-    pub(super) fn notify(&self) {
-        self.changed.notify_one();
-    }
-}
 
 /// A partition whose retention waits until `Partition::accept_retention` is called with `limits`.
 pub struct ShortenedRetention {

@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use parking_lot::{Condvar, Mutex};
 
-use super::maintenance::delete_old_segments_of;
 use crate::Replicas;
 use crate::partition::Partition;
 use crate::partitions::Partitions;
+use crate::partitions::retention::delete_old_segments_of;
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::background::{self, Work};
 use dohle_base::disk::{Refused, is_disk_full, is_shortage};

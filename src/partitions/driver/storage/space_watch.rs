@@ -6,9 +6,10 @@
 
 use std::time::{Duration, Instant};
 
-use super::maintenance::{self, MaintenanceStop};
+use super::maintenance::MaintenanceStop;
 use crate::Replicas;
 use crate::partitions::Partitions;
+use crate::partitions::retention::delete_old_segments;
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::{LogDir, MinFree, Refused};
 use dohle_base::types::TimestampMs;
@@ -130,7 +131,7 @@ pub fn relieve(partitions: &Partitions, now: TimestampMs) {
             dohle_base::debug!(%partition, %error, "failed to roll a segment that contains only deleted records");
         }
     }
-    maintenance::delete_old_segments(partitions, now, full);
+    delete_old_segments(partitions, now, full);
     for dir in partitions.logs().dirs() {
         if full(dir) {
             partitions.logs().remove_doomed_in(dir);

@@ -1,18 +1,36 @@
 //! The state that lets periodic work visit only the partitions that need it. Owned by `Partitions`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::deletion_clock::DeletionClock;
-use crate::partitions::retention_changes::RetentionChanges;
 use dohle_base::fairness::Pool;
 use dohle_base::memory::Budget;
 use dohle_base::types::{PartitionId, TopicId, TopicPartition};
-use dohle_log::{CheckpointKind, LogSchedule};
+use dohle_log::{CheckpointKind, LogSchedule, RetentionLimits};
 use dohle_partition_logic::compaction_backoff::Postponed;
+
+pub(crate) type Limits = BTreeMap<TopicId, RetentionLimits>;
+
+/// The state of `partitions/retention_changes.rs`.
+#[derive(Debug, Default)]
+pub(crate) struct RetentionChanges {
+    /// The checkpoints as of the start. Unset without the service.
+    pub at_start: OnceLock<Limits>,
+    /// The content of the checkpoints. Locked while they are written.
+    pub stored: Mutex<Limits>,
+    pub changed: Notify,
+}
+
+impl RetentionChanges {
+    pub(crate) fn notify(&self) {
+        self.changed.notify_one();
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct Upkeep {

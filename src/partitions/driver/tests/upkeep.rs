@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use crate::partition::Partition;
 use crate::partitions::Partitions;
-use crate::storage::maintenance::{delete_old_segments, expire_producers};
+use crate::partitions::retention::delete_old_segments;
+use crate::storage::maintenance::expire_producers;
 use crate::storage::upkeep::Upkeep;
 use dohle_base::config::{BrokerConfig, topic};
 use dohle_base::disk::crash::{CrashOutcome, CrashStorage};

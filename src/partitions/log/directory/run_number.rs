@@ -1,5 +1,7 @@
 //! The *run number*, which a log directory and its journal volume both store, so that startup recognizes an old snapshot of the log directory.
 //!
+//! The other log directories of a single node serve as such volumes for its first one, which has the metadata.
+//!
 //! The number grows at every start, and after a flush that has bypassed the journal: the journal cannot complete a snapshot from before either.
 //!
 //! Invariants:

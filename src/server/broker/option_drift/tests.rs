@@ -279,8 +279,14 @@ fn nodes_that_apply_a_less_safe_value_are_reported() {
     cluster.assert_reports(&[]);
 
     let broker = "process.roles=broker default.replication.factor=3";
-    Cluster::new("1", &["process.roles=controller", broker])
-        .assert_reports(&["~less safe on node 1 => default.replication.factor=3"]);
+    Cluster::new(
+        "1",
+        &[
+            "process.roles=controller default.replication.factor=1",
+            broker,
+        ],
+    )
+    .assert_reports(&["~less safe on node 1 => default.replication.factor=3"]);
     let authorizer =
         "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
     Cluster::new("123", &[authorizer, authorizer, ""])

@@ -92,6 +92,13 @@ async fn in_sync(State(state): State<HttpState>) -> Response {
         let message = format!("offline log directories: {offline}\n");
         return (StatusCode::SERVICE_UNAVAILABLE, message).into_response();
     }
+    if let offline @ 1.. = node
+        .as_ref()
+        .map_or(0, |node| node.partitions.offline_count())
+    {
+        let message = format!("offline replicas: {offline}\n");
+        return (StatusCode::SERVICE_UNAVAILABLE, message).into_response();
+    }
     let counts = move || {
         (
             image.partitions_behind(me).max(

@@ -14,7 +14,7 @@ dohle_base::service_options! {
     pub struct OPTIONS as LoginOptions {
         after "console.read.only" {
             console_password: Option<Password> = "console.password" "" Any, None, ReadOnly, "The password of the user admin, which the console, its JSON API and all administrative routes of http.listen then require. For clusters whose clients do not authenticate; other clusters use their own users. Kafka clients, probes, metrics, reading schemas and reading the Iceberg catalog are not affected. Registering and configuring schemas needs it only through http.external.url.";
-            metrics_token: Option<Password> = "http.metrics.token" "" Any, None, ReadOnly, "A bearer token that opens /metrics, with all of its series, and no other route. Unlike a user's password, it works without http.tls, on a dedicated controller, and while the node is starting.";
+            http_metrics_token: Option<Password> = "http.metrics.token" "" Any, None, ReadOnly, "A bearer token that opens /metrics, with all of its series, and no other route. Unlike a user's password, it works without http.tls, on a dedicated controller, and while the node is starting.";
         }
     }
 }
@@ -22,7 +22,7 @@ dohle_base::service_options! {
 /// The node has not joined its cluster in the result.
 pub(super) fn of(config: &BrokerConfig) -> Policy {
     let (is_guarded, options) = (is_guarded(config), LoginOptions::of(config));
-    let has_metrics_token = options.metrics_token.is_some();
+    let has_metrics_token = options.http_metrics_token.is_some();
     Policy {
         has_users: is_guarded || has_login_listener(config),
         has_token: config.http_token.is_some(),

@@ -50,7 +50,7 @@ impl Refused {
                 "a client certificate is required (listener.name.http.ssl.client.auth)\n",
             ),
             Self::ShowsNothing => {
-                let message = "authentication required: use http.token, or log in as an authorized user (as admin, if console.password is set)\n";
+                let message = "authentication required: use http.token, or log in as an authorized user (as admin, if console.password is set). For /metrics, use http.metrics.token\n";
                 return (StatusCode::UNAUTHORIZED, AUTH_CHALLENGE, message).into_response();
             }
             Self::NeedsToken => (

@@ -93,16 +93,7 @@ impl Service for SchemaRegistry {
 
     fn start(&self, context: &Context) -> std::io::Result<Stop> {
         let follow = issued_ids::follow(Arc::clone(&self.0), Arc::clone(&context.node));
-        let mut shutdown = context.shutdown.clone();
-        let task = async move {
-            tokio::select! {
-                () = follow => {}
-                // A dropped sender also means shutdown.
-                _ = shutdown.wait_for(|stopping| *stopping) => {}
-            }
-        };
-        tokio::spawn(context.node.supervisor().until_shutdown("schema-ids", task));
-        Ok(Stop::default())
+        Ok(context.spawn("schema-ids", follow))
     }
 
     fn collect(&self, _: &Node, samples: &mut Samples) {

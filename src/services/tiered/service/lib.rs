@@ -167,12 +167,12 @@ impl Service for TieredStorage {
         let mut supervisor = Supervisor::new(context, &self.wakeup, &self.statuses);
         let tasks = context.node.supervisor();
         let retention = kept::retention::run(Arc::clone(&context.node));
-        tokio::spawn(tasks.until_shutdown("retention-changes", retention));
+        let stop = context.spawn("retention-changes", retention);
         let Some(bucket) = bucket else {
             tokio::spawn(tasks.until_shutdown("tiered-storage", supervisor.run()));
             ownership.start_without_tiers(context);
             self.restores.start(context, None, &Handle::current());
-            return Ok(Stop::threads(move || ownership.stop()));
+            return Ok(stop.then(Stop::threads(move || ownership.stop())));
         };
         let cache_dir = TieredOptions::of(&context.node.config()).remote_log_cache_dir;
         cache_dir
@@ -206,10 +206,10 @@ impl Service for TieredStorage {
         ) {
             runtime.spawn(tasks.until_shutdown("backup", backup.run()));
         }
-        Ok(Stop::threads(move || {
+        Ok(stop.then(Stop::threads(move || {
             ownership.stop();
             stop_runtime(runtime);
-        }))
+        })))
     }
 
     fn collect(&self, node: &Node, samples: &mut Samples) {

@@ -26,7 +26,7 @@ use dohle_host::task::spawn_blocking;
 use dohle_host::{long_work, monotonic_clock};
 use dohle_node::Node;
 use dohle_partition_driver::partition::Partition;
-use dohle_partition_driver::storage::maintenance::delete_old_segments_of;
+use dohle_partition_driver::partitions::retention::delete_old_segments_of;
 use dohle_service::Context;
 use dohle_tiered_logic::leader::Leader;
 use dohle_tiered_logic::policy::LeaderView;

@@ -19,7 +19,7 @@ use dohle_host::monotonic_clock;
 use dohle_log::{FetchedSlice, Reads};
 use dohle_node::Node;
 use dohle_partition_driver::partition::{Isolation, NotRead, Partition, ReadRequest};
-use dohle_partition_driver::storage::maintenance::delete_old_segments_of;
+use dohle_partition_driver::partitions::retention::delete_old_segments_of;
 use dohle_tiered_logic::builder::{SegmentBuilder, SegmentFacts};
 use dohle_tiered_logic::grace::Grace;
 use dohle_tiered_logic::leader::Environment;

@@ -76,6 +76,7 @@ impl Process {
             if let Some(error) = committer.report().error.clone() {
                 world.state().note("failed step", &error);
                 match error.kind {
+                    ErrorKind::Invalid if !settings.allows_stale_rows => {}
                     ErrorKind::Invalid => world.state().require(Err(error.message)),
                     ErrorKind::NotOwner if self.is_newest() && world.below(2) == 0 => {
                         let operator = Self {

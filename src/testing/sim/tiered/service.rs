@@ -17,7 +17,7 @@ use crate::runner::count;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, NodeId};
 use dohle_partition_driver::partition::Partition;
-use dohle_partition_driver::storage::maintenance::delete_old_segments_of;
+use dohle_partition_driver::partitions::retention::delete_old_segments_of;
 use dohle_tiered_logic::leader::{Environment as _, Leader};
 use dohle_tiered_logic::policy::LeaderView;
 use dohle_tiered_logic::purge::Purge;

@@ -60,6 +60,9 @@ enum Action {
         /// Delete only the credential for this mechanism
         #[arg(long, value_enum)]
         mechanism: Option<Mechanism>,
+        /// Delete the credential even if this command logs in with it
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -67,7 +70,7 @@ enum Action {
 async fn mechanisms(client: &Client, user: &str) -> Result<Vec<ScramMechanism>, ClientError> {
     let known = credentials(client, Some(user)).await?.into_iter();
     let mut mechanisms = Vec::from_iter(known.map(|(_, mechanism, _)| mechanism));
-    mechanisms.sort_by_key(|mechanism| Some(*mechanism) == client.scram_mechanism());
+    mechanisms.sort_by_key(|mechanism| Some((user, *mechanism)) == client.scram_login());
     Ok(mechanisms)
 }
 
@@ -112,7 +115,7 @@ pub fn run(users: Users, cluster: &Cluster) -> Result<(), String> {
                 Ok(())
             })
         }
-        Action::Delete { user, mechanism } => cluster.run(async |client| {
+        Action::Delete { user, mechanism, force } => cluster.run(async |client| {
             let requested = mechanism.map(ScramMechanism::from);
             let mut deletions = mechanisms(client, &user).await?;
             deletions.retain(|known| requested.is_none_or(|requested| requested == *known));
@@ -121,6 +124,12 @@ pub fn run(users: Users, cluster: &Cluster) -> Result<(), String> {
                 return Err(format!(
 "user {user} has no {mechanism} password; run `dohle users list` to see the existing users"
 ).into());
+            }
+            let is_own = |mechanism: &ScramMechanism| Some((&*user, *mechanism)) == client.scram_login();
+            if !force && deletions.iter().any(is_own) {
+                return Err(format!(
+                    "this command logs in as user {user}, so the deletion could lock you out; log in as another user, or pass --force"
+                ).into());
             }
             for mechanism in deletions {
                 let deletion = ScramCredentialDeletion::default().with_name(text(&user));

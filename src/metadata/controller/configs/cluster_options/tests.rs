@@ -112,6 +112,23 @@ fn a_missing_line_removes_no_protection() {
 }
 
 #[test]
+fn a_line_that_was_overridden_is_no_new_value() {
+    let stock = "log.retention.hours=168";
+    for count in [1, 3] {
+        let mut cluster = Cluster::new(count, &format!("{stock} {KEEP}"));
+        for id in (1..=count).chain(1..=count) {
+            cluster.start(id, stock);
+            assert!(cluster.applied(RETENTION).iter().all(|own| own == "-1"));
+        }
+        (1..=count).for_each(|id| cluster.start(id, "log.retention.hours=24"));
+        assert_eq!(cluster.image.cluster_option(RETENTION), "86400000");
+    }
+    let mut cluster = Cluster::new(1, "log.retention.hours=720 log.retention.ms=5000");
+    cluster.start(1, "log.retention.hours=720");
+    assert_eq!(cluster.image.cluster_option(RETENTION), "2592000000");
+}
+
+#[test]
 fn the_default_returns_without_any_line_only_if_it_is_safer() {
     for line in [
         "log.retention.ms=5",

@@ -32,8 +32,9 @@ fn managed(image: &MetadataImage) -> impl Iterator<Item = &'static InternalTopic
     })
 }
 
-fn is_managed(image: &MetadataImage, name: &str) -> bool {
-    managed(image).any(|topic| topic.name == name)
+/// Whether the topic's replication factor follows the number of brokers.
+fn follows_brokers(image: &MetadataImage, name: &str) -> bool {
+    image.links().wanted_replicas(name).is_some() || managed(image).any(|topic| topic.name == name)
 }
 
 /// The next step toward the intended replication of all topics. The internal ones come first.
@@ -141,7 +142,7 @@ pub fn missing_copies(
     (!command.partitions.is_empty()).then_some(Command::AlterReassignments(command))
 }
 
-/// Removes replicas of managed topics from draining brokers. `stuck` lists the replicas that have no destination. Returns `None` if a replica
+/// Removes from draining brokers the replicas of topics that follow the number of brokers. `stuck` lists the replicas that have no destination. Returns `None` if a replica
 /// of another topic is also stuck, which keeps the broker in use anyway, or if too few in-sync replicas would remain.
 pub fn spare_copies(
     image: &MetadataImage,
@@ -158,7 +159,7 @@ pub fn spare_copies(
         let min_isr = configs.get(MIN_ISR);
         let min_isr: Option<usize> = min_isr.and_then(|min| min.as_str().trim().parse().ok());
         let in_sync = left.iter().filter(|id| state.isr.contains(id)).count();
-        if !is_managed(image, &topic.name) || in_sync < min_isr.unwrap_or(1) {
+        if !follows_brokers(image, &topic.name) || in_sync < min_isr.unwrap_or(1) {
             return None;
         }
         let change = Reassignment {
@@ -176,7 +177,7 @@ pub fn spare_copies(
     (!command.partitions.is_empty()).then_some(Command::AlterReassignments(command))
 }
 
-/// Reduces `stuck` to the replicas that should be reported as blocking a drain. Replicas of managed internal topics are normally omitted, because the
+/// Reduces `stuck` to the replicas that should be reported as blocking a drain. Those of topics that follow the number of brokers are normally omitted, because the
 /// balancer removes them once all other replicas have moved.
 pub fn without_spare(
     image: &MetadataImage,
@@ -184,7 +185,7 @@ pub fn without_spare(
 ) -> Vec<(NodeId, TopicId, PartitionId)> {
     let is_other = |(_, id, _): &(NodeId, TopicId, PartitionId)| {
         let topic = image.topic_by_id(*id);
-        topic.is_none_or(|topic| !is_managed(image, &topic.name))
+        topic.is_none_or(|topic| !follows_brokers(image, &topic.name))
     };
     if spare_copies(image, &stuck).is_some() {
         stuck.clear();

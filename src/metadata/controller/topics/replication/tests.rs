@@ -1,9 +1,17 @@
 use super::*;
-use crate::command::{AlterConfigOp, AlterReassignments, CreatableTopic, Reassignment};
+use crate::balance::coordinators::spare_copies;
+use crate::command::{
+    AlterConfigOp, AlterReassignments, ConfigEntry, CreatableTopic, Reassignment, ReplaceConfigs,
+    ReplaceResourceConfigs,
+};
 use crate::image::delta::ConfigResource;
 use crate::partitions::partition_change::Rules;
-use crate::records::PartitionChangeRecord;
-use crate::testing::{SETTINGS, cluster_of, commit, decided_with, fence, registration, topic};
+use crate::records::{BrokerChangeRecord, PartitionChangeRecord};
+use crate::static_options::OwnOptions;
+use crate::testing::{
+    SETTINGS, cluster_of, commit, decided_with, fence, publish_options, registration, topic,
+};
+use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::types::{NodeId, PartitionId};
 
 const UNSET: Settings = Settings {
@@ -170,4 +178,105 @@ fn existing_topic_gets_the_minimum_once_two_replicas_are_in_sync() {
     commit(&mut image, &[Record::PartitionChange(change)]);
     settle(&mut image);
     assert_eq!(replication(&image), (3, 2));
+}
+
+/// Three brokers with the stored minimum of a cluster that was created without the option.
+fn cluster_that_stores_one() -> MetadataImage {
+    let mut image = cluster(3, topic("t", 1, -1));
+    let stored = Record::Config(ConfigRecord {
+        resource_type: ConfigResourceType::Broker,
+        resource_name: String::new(),
+        key: MIN_INSYNC_REPLICAS.into(),
+        value: Some("1".into()),
+    });
+    commit(&mut image, &[stored]);
+    image
+}
+
+fn name_in_files(image: &mut MetadataImage, brokers: &[i32], option: &str, value: &str) {
+    for id in brokers {
+        let mut config = BrokerConfig::default();
+        config
+            .set_static("node.id", &id.to_string(), Origin::File)
+            .unwrap();
+        config.set_static(option, value, Origin::File).unwrap();
+        let incarnation = image.broker(NodeId(*id)).unwrap().incarnation;
+        publish_options(image, &OwnOptions::new(&config, incarnation));
+    }
+    settle(image);
+}
+
+#[test]
+fn only_a_line_with_one_in_all_files_lowers_the_minimum() {
+    for (brokers, value, expected) in [
+        (&[1, 2, 3][..], "2", 2),
+        (&[1, 2, 3], "3", 2),
+        (&[1, 2], "1", 2),
+        (&[1, 2, 3], "1", 1),
+    ] {
+        let mut image = cluster_that_stores_one();
+        name_in_files(&mut image, brokers, MIN_INSYNC_REPLICAS, value);
+        assert_eq!(replication(&image), (3, expected), "{brokers:?} {value}");
+    }
+    let controller = Settings {
+        min_insync_replicas: 2,
+        is_min_insync_replicas_set: true,
+        ..UNSET
+    };
+    assert!(FollowReplicas::due(&cluster_that_stores_one(), &controller).is_none());
+}
+
+#[test]
+fn factor_in_the_files_of_all_brokers_applies() {
+    let mut image = cluster(3, topic("t", 1, -1));
+    for (brokers, expected) in [(&[1, 2][..], 3), (&[3], 1)] {
+        name_in_files(&mut image, brokers, "default.replication.factor", "1");
+        assert_eq!(default_factor(&image, None), expected);
+    }
+    assert!(mark_as_growing(&image, "u", 1, &UNSET).is_none());
+}
+
+#[test]
+fn repeating_the_stored_minimum_is_no_choice() {
+    let mut image = cluster_that_stores_one();
+    let resources = vec![ReplaceResourceConfigs {
+        resource: ConfigResource::new(ConfigResourceType::Broker, ""),
+        configs: vec![ConfigEntry {
+            name: MIN_INSYNC_REPLICAS.into(),
+            value: Some("1".into()),
+        }],
+    }];
+    let command = ReplaceConfigs {
+        resources,
+        validate_only: false,
+    };
+    submit(&mut image, &Command::ReplaceConfigs(command));
+    settle(&mut image);
+    assert_eq!(replication(&image), (3, 2));
+    let one = AlterConfigOp::set(MIN_INSYNC_REPLICAS, "1");
+    set_minimum(&mut image, ConfigResourceType::Broker, "", one);
+    assert_eq!(replication(&image), (3, 1));
+}
+
+#[test]
+fn replica_that_a_topic_has_gained_does_not_block_a_drain() {
+    let mut image = cluster(1, topic("t", 1, -1));
+    join(&mut image, 2);
+    let draining = BrokerChangeRecord {
+        id: NodeId(1),
+        epoch: image.broker(NodeId(1)).unwrap().epoch,
+        fenced: None,
+        in_controlled_shutdown: None,
+        directories: None,
+        cordoned_directories: None,
+        draining: Some(true),
+        unsettled: None,
+    };
+    commit(&mut image, &[Record::BrokerChange(draining)]);
+    let stuck = [(NodeId(1), image.topic_id("t").unwrap(), PartitionId(0))];
+    let command = spare_copies(&image, &stuck).unwrap();
+    submit(&mut image, &command);
+    assert_eq!(replication(&image), (1, 1));
+    join(&mut image, 3);
+    assert_eq!(replication(&image), (2, 1), "the topic still grows");
 }

@@ -574,8 +574,8 @@ fn a_log_that_was_carried_into_the_only_directory_is_led_again() {
 #[test]
 fn a_partition_in_an_unknown_directory_is_not_recreated_while_one_is_offline() {
     let disk = FaultStorage::new(Arc::new(MemStorage::default()));
-    let mut image = cluster_of(&[(1, None)]);
-    let node = try_start(&disk, image.clone(), &["/a", "/b"]).unwrap();
+    let node = try_start(&disk, cluster_of(&[(1, None)]), &["/a", "/b"]).unwrap();
+    let mut image = node.image.clone();
     make(&mut image, vec![topic("t", 1, 1)]);
     disk.fail("/b", Op::Lock, EIO);
     drop(node);

@@ -212,6 +212,7 @@ fn an_old_snapshot_starts_only_with_consent_and_leaves_the_current_journal_alone
         let start = |dir| start_node(Arc::new(RealStorage), &at(dir), &at("j"));
         let mut running = Running::new(start("d"));
         if moment == "stopped" {
+            running.log.flush_now().unwrap();
             running.log.close_clean().unwrap();
             let logs = &running.logs;
             logs.mark_clean(&logs.dirs()[0], None).unwrap();

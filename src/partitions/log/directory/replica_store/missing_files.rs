@@ -59,7 +59,7 @@ pub enum MissingFile {
     )]
     OnlyReplica { names: String, accept: PathBuf },
     #[error(
-        "this log directory is an old snapshot or backup: the journal's volume shows a later run ({}). Mount the current data volume, and start \
+        "this log directory is an old snapshot or backup: another volume shows a later run ({}). Mount the current data volume, and start \
          the node again. To continue from this copy, create the empty file {} and start the node: replicated partitions then recover from other \
          brokers, and the others lose their later records", .run.display(), .accept.display()
     )]

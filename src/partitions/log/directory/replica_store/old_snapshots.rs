@@ -1,6 +1,6 @@
 //! Stops a start with a log directory that is older than the broker's last run, or is an empty mount point, before anything has changed.
 //!
-//! The evidence is outside the directory: the run number on the journal's volume, or the broker's registration. As in `missing_files`, the operator
+//! The evidence is outside the directory: the run number on the journal's volume or in another log directory, or the broker's registration. As in `missing_files`, the operator
 //! accepts the loss with `accept-lost-records`.
 
 use std::path::PathBuf;
@@ -9,16 +9,56 @@ use super::ReplicaStore;
 use super::missing_files::{ACCEPT_LOSS, MissingFile, OnlyReplica, names_of};
 use crate::directory::identity::stored_id;
 use crate::directory::log_manager::{LogManager, OpenError, ZAB_DIR};
+use crate::directory::run_number::RunFiles;
 use dohle_base::disk::META_PROPERTIES;
 use dohle_base::types::{TopicId, Zxid};
 
 impl LogManager {
-    /// For a node that would bootstrap a cluster by itself. Fails if its first directory is new, although the journal's volume has served a log
-    /// directory at that path.
+    /// The first directory, paired with each other one that is online.
+    fn witnesses(&self) -> impl Iterator<Item = RunFiles<'_>> {
+        let mut stores = self.stores().iter();
+        let first = stores.next();
+        stores.filter_map(move |other| {
+            let first = first.filter(|_| other.dir.is_online())?;
+            Some(RunFiles {
+                storage: &*first.storage,
+                dir: first.path(),
+                volume: other.path(),
+            })
+        })
+    }
+
+    /// For a node that has the only copy of the metadata. Stores the first directory's run number in the others. Call this between `claim` and `load`.
+    pub fn record_first_run(&self) {
+        let Some(id) = self.dirs().first().and_then(|dir| dir.id()) else {
+            return;
+        };
+        for files in self.witnesses() {
+            // `load` handles a failing disk.
+            if let Err(error) = files.begin(id) {
+                dohle_base::debug!(%error, "cannot store the run number");
+            }
+        }
+    }
+
+    /// For a node that has the only copy of the metadata. Fails if its first directory is older than another, or is new although the journal's
+    /// volume has served a log directory at that path.
     pub fn check_first_run(&self) -> Result<(), OpenError> {
         let Some(store) = self.stores().first() else {
             return Ok(());
         };
+        let id = stored_id(&*store.storage, store.path());
+        if let Some(run) = self
+            .witnesses()
+            .find_map(|files| files.later_run(id?).ok()?)
+        {
+            let accept = store.accept_file();
+            if !store.storage.exists(&accept) {
+                return Err(MissingFile::LaterRun { run, accept }.at(store.path()));
+            }
+            dohle_base::error!(dir = %store.path().display(), "starting with an old copy of the first log directory");
+            store.lost_partition.get_or_init(|| run);
+        }
         let has = |name| store.storage.exists(&store.path().join(name));
         let is_new = ![META_PROPERTIES, ZAB_DIR, ACCEPT_LOSS].into_iter().any(has);
         let Some(files) = store.run_files().filter(|_| is_new) else {

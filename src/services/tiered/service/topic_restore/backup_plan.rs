@@ -94,7 +94,10 @@ pub(super) fn describe(partitions: &[History], point: StartingPoint, preview: &m
     preview.undeleted_offsets = Some(count);
     let which = match point {
         StartingPoint::BeforeTrim(time) => {
-            format!("that were deleted on request at {}", show(time.0))
+            format!(
+                "that a request or a shortened retention deleted at {}",
+                show(time.0)
+            )
         }
         StartingPoint::Since(time) if time.0 > 0 => {
             format!("that were deleted since {}", show(time.0))
@@ -108,6 +111,18 @@ pub(super) fn describe(partitions: &[History], point: StartingPoint, preview: &m
     preview.warnings.extend((earlier > 0).then(|| {
         format!("{earlier} offsets that were deleted earlier are not restored; to include them, add --deleted-since with a time or with all, before you replace the topic")
     }));
+}
+
+/// The bytes by which to judge that `expiring` of `total` would expire at once. If the restore undoes a deletion, only the deleted part counts.
+pub(super) fn returning_bytes(preview: &Preview, expiring: u64, total: u64) -> u64 {
+    let offsets: i64 = preview.offsets.iter().map(|(start, end)| end - start).sum();
+    match preview.undeleted_offsets {
+        Some(undeleted) if undeleted > 0 && offsets > 0 => {
+            let share = (undeleted as f64 / offsets as f64).min(1.0);
+            expiring.max((total as f64 * share) as u64)
+        }
+        _ => total,
+    }
 }
 
 impl Restorer {
@@ -252,7 +267,11 @@ impl Restorer {
             ]
         });
         let shown = visible.configs.then_some(&config);
-        match sums.map(|expiring| retention_problem(shown, restore, expiring, total)) {
+        let problems = sums.map(|expiring| {
+            let returning = returning_bytes(preview, expiring, total);
+            retention_problem(shown, restore, expiring, returning)
+        });
+        match problems {
             [Err(obstacle), _] => preview.obstacles.push(obstacle),
             // The copy decides, because it reads every timestamp.
             [Ok(_), Err(problem)] => preview.warnings.push(format!(

@@ -13,7 +13,7 @@ use futures_util::future::join;
 
 use super::Restorer;
 use super::api::{Preview, Restorable, Wanted};
-use super::backup_plan::describe;
+use super::backup_plan::{describe, returning_bytes};
 use super::brokers::ABORTED_TRANSACTIONS;
 use super::loader::{Loader, local};
 use super::preview::{Visibility, limited, retention_problem, span};
@@ -290,10 +290,6 @@ impl Restorer {
         let (total, expiring) = parts.iter().fold((0, 0), |(total, expiring), part| {
             (total + part.bytes(), expiring + part.expiring_bytes)
         });
-        match retention_problem(visible.configs.then_some(&config), restore, expiring, total) {
-            Ok(warning) => preview.warnings.extend(warning),
-            Err(obstacle) => preview.obstacles.push(obstacle),
-        }
         restore.offsets = parts
             .iter()
             .map(|part| part.log.start..part.log.records_end)
@@ -305,6 +301,16 @@ impl Restorer {
             .iter()
             .map(|own| (own.start.0, own.end.0))
             .collect();
+        let returning = returning_bytes(preview, expiring, total);
+        match retention_problem(
+            visible.configs.then_some(&config),
+            restore,
+            expiring,
+            returning,
+        ) {
+            Ok(warning) => preview.warnings.extend(warning),
+            Err(obstacle) => preview.obstacles.push(obstacle),
+        }
         (preview.reads_files, preview.local_bytes) = (true, total);
         Ok(true)
     }

@@ -18,7 +18,7 @@ use crate::replication::cluster::{Cluster, LAG_MS};
 use crate::runner::{Check, count};
 use dohle_base::types::{NodeId, Offset, TopicId};
 use dohle_log::CheckpointKind;
-use dohle_partition_driver::storage::maintenance::delete_old_segments_of;
+use dohle_partition_driver::partitions::retention::delete_old_segments_of;
 
 const EPISODES: usize = 3;
 

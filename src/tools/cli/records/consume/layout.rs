@@ -375,7 +375,10 @@ mod tests {
         assert!(table.contains("7 (aborted)"), "{table}");
         let json = output("--json", VALUE, Outcome::Aborted).unwrap();
         assert!(json.ends_with(",\"transaction\":\"aborted\"}\n"), "{json}");
-        assert!(record_json::read(json.as_bytes()).is_ok());
+        assert!(
+            record_json::read(json.as_bytes()).is_err(),
+            "a copy would commit it"
+        );
     }
 
     #[test]

@@ -295,7 +295,7 @@ fn retention_restores_a_deleted_directory() {
     let node = with_two_topics();
     node.parts.disk.remove_dir_all(Path::new("/a/t-0")).unwrap();
     let (partition, later) = (node.partition("t", 0), TimestampMs(i64::MAX / 2));
-    crate::storage::maintenance::delete_old_segments_of(&node.partitions, &partition, later);
+    crate::partitions::retention::delete_old_segments_of(&node.partitions, &partition, later);
     assert!(node.parts.disk.exists(Path::new("/a/t-0")));
     assert_others_work(&node);
 }
