@@ -20,7 +20,7 @@ pub enum KeptKind {
     Snapshot,
 }
 
-/// A read's error contains this text if a retry cannot succeed.
+/// Part of the error of a read that finds damage. Release 0.6 recognizes damage on another broker only by this text.
 pub const DAMAGED: &str = "is damaged at offset";
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

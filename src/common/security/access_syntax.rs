@@ -7,16 +7,36 @@ use crate::acl::{WILDCARD, is_host};
 use crate::authorizer::CLUSTER;
 use crate::{Operation, ResourceType};
 
+/// The part of an ACL or of a quota that is malformed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SyntaxError {
+    #[error("expected User:{0}")]
+    Principal(String),
+    #[error("unknown operation; expected one of: {}", operation_names())]
+    Operation,
+    #[error(
+        "expected topic/NAME, group/NAME, transactional-id/NAME, user/NAME, delegation-token/NAME or cluster"
+    )]
+    Resource,
+    #[error("unknown quota; expected one of: {}", QUOTA_NAMES.map(|(ours, _)| ours).join(", "))]
+    Quota,
+}
+
+fn operation_names() -> String {
+    let all = (0..=i8::MAX).filter_map(Operation::from_code);
+    Vec::from_iter(all.map(|operation| operation.name().to_lowercase())).join(", ")
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Principal(pub String);
 
 impl FromStr for Principal {
-    type Err = String;
+    type Err = SyntaxError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, SyntaxError> {
         match text.split_once(':') {
             Some((kind, name)) if !kind.is_empty() && !name.is_empty() => Ok(Self(text.to_owned())),
-            _ => Err(format!("expected User:{text}")),
+            _ => Err(SyntaxError::Principal(text.to_owned())),
         }
     }
 }
@@ -26,23 +46,19 @@ impl FromStr for Principal {
 pub struct Operations(pub Vec<Operation>);
 
 impl FromStr for Operations {
-    type Err = String;
+    type Err = SyntaxError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, SyntaxError> {
         let operations = text.split(',').map(parse_operation);
         operations.collect::<Result<_, _>>().map(Self)
     }
 }
 
-pub fn parse_operation(text: &str) -> Result<Operation, String> {
+pub fn parse_operation(text: &str) -> Result<Operation, SyntaxError> {
     let wanted = text.trim().replace('-', "_");
     let mut all = (0..=i8::MAX).filter_map(Operation::from_code);
     all.find(|operation| operation.name().eq_ignore_ascii_case(&wanted))
-        .ok_or_else(|| {
-            let all = (0..=i8::MAX).filter_map(Operation::from_code);
-            let names: Vec<String> = all.map(|variant| variant.name().to_lowercase()).collect();
-            format!("unknown operation; expected one of: {}", names.join(", "))
-        })
+        .ok_or(SyntaxError::Operation)
 }
 
 /// The resources that a rule applies to.
@@ -54,18 +70,16 @@ pub struct Pattern {
 }
 
 impl FromStr for Pattern {
-    type Err = String;
+    type Err = SyntaxError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, SyntaxError> {
         let (kind, name) = text.split_once('/').unwrap_or((text, CLUSTER));
         let wanted = kind.replace('-', "_");
         let mut all = (0..=i8::MAX).filter_map(ResourceType::from_code);
         let kind = all.find(|kind| kind.name().eq_ignore_ascii_case(&wanted));
         let has_name = text.contains('/') || kind == Some(ResourceType::Cluster);
         let kind = kind.filter(|_| has_name && !name.is_empty());
-        let kind = kind.ok_or(
-            "expected topic/NAME, group/NAME, transactional-id/NAME, user/NAME, delegation-token/NAME or cluster",
-        )?;
+        let kind = kind.ok_or(SyntaxError::Resource)?;
         // `*` alone is the literal wildcard name, not an empty prefix.
         let prefix = name.strip_suffix('*').filter(|prefix| !prefix.is_empty());
         Ok(Self {
@@ -86,13 +100,10 @@ pub const QUOTA_NAMES: [(&str, &str); 5] = [
 ];
 
 /// Returns Kafka's name.
-pub fn parse_quota_name(text: &str) -> Result<&'static str, String> {
+pub fn parse_quota_name(text: &str) -> Result<&'static str, SyntaxError> {
     let mut names = QUOTA_NAMES.iter();
     let found = names.find(|(ours, kafkas)| [ours, kafkas].contains(&&text));
-    found.map(|(_, kafkas)| *kafkas).ok_or_else(|| {
-        let names: Vec<&str> = QUOTA_NAMES.iter().map(|(ours, _)| *ours).collect();
-        format!("unknown quota; expected one of: {}", names.join(", "))
-    })
+    found.map(|(_, kafkas)| *kafkas).ok_or(SyntaxError::Quota)
 }
 
 /// Why a well-formed ACL does not have its apparent effect.

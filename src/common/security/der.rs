@@ -4,7 +4,13 @@
 
 use x509_parser::asn1_rs::{Any, FromBer as _, FromDer as _, Length, ToDer as _};
 
-const TRUNCATED: &str = "the data is truncated";
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ReadError {
+    #[error("the data is truncated")]
+    Truncated,
+    #[error("invalid DER length")]
+    InvalidLength,
+}
 
 /// Encodes a DER element.
 pub fn element(tag: u8, content: &[u8]) -> Vec<u8> {
@@ -25,37 +31,37 @@ pub(crate) fn split(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
 pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
-    pub fn take(&mut self, len: usize) -> Result<&'a [u8], String> {
-        let (taken, rest) = self.0.split_at_checked(len).ok_or(TRUNCATED)?;
+    pub fn take(&mut self, len: usize) -> Result<&'a [u8], ReadError> {
+        let (taken, rest) = self.0.split_at_checked(len).ok_or(ReadError::Truncated)?;
         self.0 = rest;
         Ok(taken)
     }
 
-    pub fn number(&mut self, bytes: usize) -> Result<usize, String> {
+    pub fn number(&mut self, bytes: usize) -> Result<usize, ReadError> {
         let taken = self.take(bytes)?.iter();
         Ok(taken.fold(0, |number, byte| number << 8 | usize::from(*byte)))
     }
 
     /// Reads a field with a length prefix of `bytes` bytes.
-    pub fn field(&mut self, bytes: usize) -> Result<&'a [u8], String> {
+    pub fn field(&mut self, bytes: usize) -> Result<&'a [u8], ReadError> {
         let len = self.number(bytes)?;
         self.take(len)
     }
 
     /// Reads the next DER or BER element, including its tag and length.
-    pub fn element(&mut self) -> Result<&'a [u8], String> {
+    pub fn element(&mut self) -> Result<&'a [u8], ReadError> {
         let before = self.0;
         self.der()?;
         let len = before.len() - self.0.len();
-        before.get(..len).ok_or_else(|| TRUNCATED.to_owned())
+        before.get(..len).ok_or(ReadError::Truncated)
     }
 
     /// Reads the content of the next DER or BER element.
-    pub fn der(&mut self) -> Result<&'a [u8], String> {
+    pub fn der(&mut self) -> Result<&'a [u8], ReadError> {
         let (rest, element) =
             Any::from_ber(self.0).map_err(|error| match error.is_incomplete() {
-                true => TRUNCATED,
-                false => "invalid DER length",
+                true => ReadError::Truncated,
+                false => ReadError::InvalidLength,
             })?;
         self.0 = rest;
         Ok(element.data)
@@ -80,6 +86,9 @@ mod tests {
         assert_eq!(split(&padded).unwrap().1, [5, 0]);
         assert_eq!(Reader(&padded).der().unwrap(), [5, 0]);
         assert_eq!(Reader(&indefinite).der().unwrap(), [5, 0]);
-        assert_eq!(Reader(&padded[..7]).der().unwrap_err(), TRUNCATED);
+        assert_eq!(
+            Reader(&padded[..7]).der().unwrap_err(),
+            ReadError::Truncated
+        );
     }
 }

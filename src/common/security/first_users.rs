@@ -20,18 +20,46 @@ pub struct FirstUser {
     pub credential: ScramCredential,
 }
 
-const FORM: &str = "expected a user in the form SCRAM-SHA-256=[name=…,password=…]";
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FirstUsersError {
+    #[error("expected a user in the form SCRAM-SHA-256=[name=…,password=…]")]
+    Malformed,
+    #[error("the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512")]
+    UnknownMechanism,
+    #[error(
+        "each attribute must have the form key=value; to set a password that contains a comma, use kafka-configs.sh"
+    )]
+    MalformedAttribute,
+    #[error("unknown attribute; the valid attributes are {}", KEYS.join(", "))]
+    UnknownAttribute,
+    #[error("separate users with semicolons or line breaks")]
+    MissingSeparator,
+    #[error("iterations for user {0} must be between {MIN_ITERATIONS} and {MAX_ITERATIONS}")]
+    InvalidIterations(String),
+    #[error("the {key} of user {user} is not valid base64")]
+    InvalidBase64 { key: &'static str, user: String },
+    #[error("the password of user {0} is empty")]
+    EmptyPassword(String),
+    #[error("user {0} needs a password or a saltedpassword")]
+    MissingPassword(String),
+    #[error("saltedpassword requires salt")]
+    MissingSalt,
+}
+
 const KEYS: [&str; 5] = ["name", "password", "iterations", "salt", "saltedpassword"];
 
-pub fn parse(text: &str, mut new_salt: impl FnMut() -> Vec<u8>) -> Result<Vec<FirstUser>, String> {
+pub fn parse(
+    text: &str,
+    mut new_salt: impl FnMut() -> Vec<u8>,
+) -> Result<Vec<FirstUser>, FirstUsersError> {
     let mut users = Vec::new();
     let mut rest = text.trim();
     while !rest.is_empty() {
-        let (mechanism, behind) = rest.split_once('=').ok_or(FORM)?;
-        let mechanism = ScramMechanism::named(mechanism)
-            .ok_or("the mechanism must be SCRAM-SHA-256 or SCRAM-SHA-512")?;
-        let behind = behind.strip_prefix('[').ok_or(FORM)?;
-        let (user, next) = split_at_closing_bracket(behind).ok_or(FORM)?;
+        let (mechanism, behind) = rest.split_once('=').ok_or(FirstUsersError::Malformed)?;
+        let mechanism =
+            ScramMechanism::named(mechanism).ok_or(FirstUsersError::UnknownMechanism)?;
+        let behind = behind.strip_prefix('[').ok_or(FirstUsersError::Malformed)?;
+        let (user, next) = split_at_closing_bracket(behind).ok_or(FirstUsersError::Malformed)?;
         users.push(first_user(mechanism, user, &mut new_salt)?);
         rest = next;
     }
@@ -52,21 +80,18 @@ fn split_at_closing_bracket(text: &str) -> Option<(&str, &str)> {
     })
 }
 
-fn pairs(text: &str) -> Result<BTreeMap<&str, &str>, String> {
+fn pairs(text: &str) -> Result<BTreeMap<&str, &str>, FirstUsersError> {
     let mut pairs = BTreeMap::new();
     // Trailing commas are ignored, as in Java.
     for pair in text.trim_end_matches(',').split(',') {
-        let (key, value) = pair.split_once('=').ok_or(
-            "each attribute must have the form key=value; to set a password that contains a comma, use kafka-configs.sh",
-        )?;
+        let (key, value) = pair
+            .split_once('=')
+            .ok_or(FirstUsersError::MalformedAttribute)?;
         if !KEYS.contains(&key) {
-            return Err(format!(
-                "unknown attribute; the valid attributes are {}",
-                KEYS.join(", ")
-            ));
+            return Err(FirstUsersError::UnknownAttribute);
         }
         if value.contains("=[name=") || value.contains("=[password=") {
-            return Err("separate users with semicolons or line breaks".to_owned());
+            return Err(FirstUsersError::MissingSeparator);
         }
         let quoted = value
             .strip_prefix('"')
@@ -80,39 +105,40 @@ fn first_user(
     mechanism: ScramMechanism,
     text: &str,
     new_salt: &mut dyn FnMut() -> Vec<u8>,
-) -> Result<FirstUser, String> {
+) -> Result<FirstUser, FirstUsersError> {
     let given = pairs(text)?;
     let name = given.get("name").filter(|name| !name.is_empty());
-    let name = (*name.ok_or(FORM)?).to_owned();
+    let name = (*name.ok_or(FirstUsersError::Malformed)?).to_owned();
     let iterations = given
         .get("iterations")
         .map_or(Ok(MIN_ITERATIONS), |text| text.parse());
     let iterations = iterations.unwrap_or(0);
     let times = u32::try_from(iterations).ok().and_then(NonZeroU32::new);
     let times = times.filter(|_| (MIN_ITERATIONS..=MAX_ITERATIONS).contains(&iterations));
-    let times = times.ok_or_else(|| {
-        format!("iterations for user {name} must be between {MIN_ITERATIONS} and {MAX_ITERATIONS}")
-    })?;
+    let times = times.ok_or_else(|| FirstUsersError::InvalidIterations(name.clone()))?;
     let config =
         GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
     let base64 = GeneralPurpose::new(&STANDARD, config);
-    let decoded = |key: &str| {
+    let decoded = |key: &'static str| {
         let value = given.get(key).map(|value| base64.decode(value));
         value
             .transpose()
-            .map_err(|_| format!("the {key} of user {name} is not valid base64"))
+            .map_err(|_| FirstUsersError::InvalidBase64 {
+                key,
+                user: name.clone(),
+            })
     };
     let salt = decoded("salt")?;
     let (salted, salt) = match given.get("password") {
-        Some(&"") => return Err(format!("the password of user {name} is empty")),
+        Some(&"") => return Err(FirstUsersError::EmptyPassword(name)),
         Some(password) => {
             let salt = salt.unwrap_or_else(new_salt);
             (mechanism.salted_password(password, &salt, times), salt)
         }
         None => (
             decoded("saltedpassword")?
-                .ok_or_else(|| format!("user {name} needs a password or a saltedpassword"))?,
-            salt.ok_or("saltedpassword requires salt")?,
+                .ok_or_else(|| FirstUsersError::MissingPassword(name.clone()))?,
+            salt.ok_or(FirstUsersError::MissingSalt)?,
         ),
     };
     Ok(FirstUser {
@@ -155,7 +181,7 @@ mod tests {
             "SCRAM-SHA-256=[name=a,password=hush,iteration=8192]",
             "SCRAM-SHA-256=[name=a,password=hush];hush];",
         ] {
-            let error_text = parse(bad, Vec::new).unwrap_err();
+            let error_text = parse(bad, Vec::new).unwrap_err().to_string();
             assert!(!error_text.contains("hush"), "{error_text}");
         }
     }

@@ -8,7 +8,10 @@ use std::collections::BTreeMap;
 
 use fancy_regex::{Captures, Regex, RegexBuilder};
 
+pub use self::error::PatternError;
+
 mod class;
+mod error;
 
 /// The maximum number of steps before a match is abandoned.
 const MOST_STEPS: usize = 1_000_000;
@@ -44,20 +47,17 @@ enum Part {
 pub struct Unusable;
 
 impl JavaRegex {
-    pub fn new(pattern: &str) -> Result<Self, String> {
+    pub fn new(pattern: &str) -> Result<Self, PatternError> {
         let mut translator = Translator::new(pattern);
         translator.alternatives()?;
         if translator.next().is_some() {
-            return Err("unmatched )".to_owned());
+            return Err(PatternError::UnmatchedParenthesis);
         }
         let compile = |pattern: &str| {
             let built = RegexBuilder::new(pattern)
                 .backtrack_limit(MOST_STEPS)
                 .build();
-            built.map_err(|error| {
-                let error = error.to_string();
-                error.lines().last().unwrap_or_default().trim().to_owned()
-            })
+            built.map_err(|error| PatternError::Engine(Box::new(error)))
         };
         Ok(Self {
             whole: compile(&format!(r"\A(?:{})\z", translator.out))?,
@@ -265,10 +265,10 @@ impl Translator {
         self.rest.next_if_eq(&c).is_some()
     }
 
-    fn expect(&mut self, c: char) -> Result<(), String> {
+    fn expect(&mut self, c: char) -> Result<(), PatternError> {
         match self.consume_if(c) {
             true => Ok(()),
-            false => Err(format!("missing {c}")),
+            false => Err(PatternError::Missing(c)),
         }
     }
 
@@ -283,7 +283,7 @@ impl Translator {
     }
 
     /// Translates up to the group's closing parenthesis or the end of the pattern.
-    fn alternatives(&mut self) -> Result<(), String> {
+    fn alternatives(&mut self) -> Result<(), PatternError> {
         loop {
             self.skip_comments();
             match self.rest.peek() {
@@ -302,7 +302,7 @@ impl Translator {
         }
     }
 
-    fn quantifier(&mut self, start: usize, atom: Atom) -> Result<(), String> {
+    fn quantifier(&mut self, start: usize, atom: Atom) -> Result<(), PatternError> {
         if atom == Atom::Nothing {
             return Ok(());
         }
@@ -340,7 +340,7 @@ impl Translator {
     }
 
     /// Parses the text after `{`: `3}`, `3,}` or `3,5}`.
-    fn times(&mut self) -> Result<String, String> {
+    fn times(&mut self) -> Result<String, PatternError> {
         let mut times = String::from("{");
         let mut is_known = false;
         loop {
@@ -351,14 +351,14 @@ impl Translator {
                 }
                 Some(',') if is_known && !times.contains(',') => times.push(','),
                 Some('}') if is_known => break,
-                _ => return Err("invalid repetition count after {".to_owned()),
+                _ => return Err(PatternError::InvalidRepetition),
             }
         }
         times.push('}');
         Ok(times)
     }
 
-    fn atom(&mut self) -> Result<Atom, String> {
+    fn atom(&mut self) -> Result<Atom, PatternError> {
         let Some(c) = self.next() else {
             return Ok(Atom::Nothing);
         };
@@ -370,7 +370,7 @@ impl Translator {
                 self.push_class(&class);
             }
             '\\' => return self.escape(),
-            '*' | '+' | '?' | '{' => return Err(format!("nothing to repeat before {c}")),
+            '*' | '+' | '?' | '{' => return Err(PatternError::NothingToRepeat(c)),
             '.' if self.flags.dot_all => self.out.push_str("(?s:.)"),
             '.' => self.out.push_str(&format!("[^{line_breaks}]")),
             '^' => {
@@ -437,7 +437,7 @@ impl Translator {
     }
 
     /// Translates a group after its opening parenthesis.
-    fn group(&mut self) -> Result<Atom, String> {
+    fn group(&mut self) -> Result<Atom, PatternError> {
         let before = self.flags;
         let mut atom = Atom::Text;
         if !self.consume_if('?') {
@@ -455,7 +455,7 @@ impl Translator {
                     self.groups += 1;
                     self.out.push('(');
                     if self.names.insert(name.clone(), self.groups).is_some() {
-                        return Err(format!("duplicate group name {name}"));
+                        return Err(PatternError::DuplicateGroup(name));
                     }
                 }
             }
@@ -481,7 +481,7 @@ impl Translator {
     }
 
     /// Reads a group name up to `>`.
-    fn name(&mut self) -> Result<String, String> {
+    fn name(&mut self) -> Result<String, PatternError> {
         let mut name = String::new();
         while let Some(c) = self.rest.next_if(char::is_ascii_alphanumeric) {
             name.push(c);
@@ -489,11 +489,11 @@ impl Translator {
         self.expect('>')?;
         match name.starts_with(|c: char| c.is_ascii_alphabetic()) {
             true => Ok(name),
-            false => Err("a group name must begin with a letter".to_owned()),
+            false => Err(PatternError::InvalidGroupName),
         }
     }
 
-    fn flags(&mut self) -> Result<(), String> {
+    fn flags(&mut self) -> Result<(), PatternError> {
         let mut is_on = true;
         while let Some(c) = self.rest.next_if(|c| *c == '-' || c.is_ascii_alphabetic()) {
             let flags = &mut self.flags;
@@ -508,7 +508,7 @@ impl Translator {
                 's' => &mut flags.dot_all,
                 'd' => &mut flags.unix_lines,
                 'x' => &mut flags.comments,
-                _ => return Err(format!("the flag {c} is not supported")),
+                _ => return Err(PatternError::UnsupportedFlag(c)),
             };
             *flag = is_on;
         }
@@ -516,7 +516,7 @@ impl Translator {
     }
 
     /// Translates the escape after a backslash, outside a character class.
-    fn escape(&mut self) -> Result<Atom, String> {
+    fn escape(&mut self) -> Result<Atom, PatternError> {
         let place = match self.rest.peek() {
             Some('A') => r"(?:\A)".to_owned(),
             Some('z') => r"(?:\z)".to_owned(),
@@ -543,8 +543,7 @@ impl Translator {
                 self.expect('<')?;
                 let name = self.name()?;
                 let group = self.names.get(&name);
-                let group =
-                    group.ok_or_else(|| format!("back reference to undefined group {name}"))?;
+                let group = group.ok_or(PatternError::UndefinedGroup(name))?;
                 self.out.push_str(&format!(r"(?:\{group})"));
                 return Ok(Atom::Text);
             }
@@ -560,7 +559,7 @@ impl Translator {
         Ok(Atom::Place)
     }
 
-    fn back_reference(&mut self) -> Result<Atom, String> {
+    fn back_reference(&mut self) -> Result<Atom, PatternError> {
         let mut group = 0;
         while let Some(digit) = self.rest.peek().and_then(|c| c.to_digit(10)) {
             let longer = group * 10 + digit as usize;
@@ -571,7 +570,7 @@ impl Translator {
             self.next();
         }
         if group > self.groups {
-            return Err(format!("back reference to undefined group {group}"));
+            return Err(PatternError::UndefinedGroup(group.to_string()));
         }
         self.out.push_str(&format!(r"(?:\{group})"));
         Ok(Atom::Text)

@@ -22,10 +22,11 @@ mod wrap;
 
 use self::crypto::{Key, Usage};
 pub use self::failure::{Cause, Failure};
+pub use self::keytab::KeytabError;
 use self::messages::{ApRequest, Authenticator, Ticket};
 pub use self::replay_cache::ReplayCache;
 pub use self::service::{Service, ServiceSettings};
-pub use self::short_names::ShortNameRules;
+pub use self::short_names::{InvalidRule, NoUserName, ShortNameRules};
 use self::wrap::Context;
 use crate::sasl::{Identity, Step};
 use crate::{Credential, Principal};

@@ -8,7 +8,18 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-use crate::java_regex::{JavaRegex, Unusable};
+use crate::java_regex::{JavaRegex, PatternError, Unusable};
+
+#[derive(Debug, thiserror::Error)]
+pub enum MappingError {
+    #[error("{0} is neither DEFAULT nor of the form RULE:pattern/replacement/[LU]")]
+    Malformed(String),
+    #[error("{0}: {1}")]
+    Pattern(String, PatternError),
+    /// A bug: the expressions that parse the rules are invalid.
+    #[error("{0}")]
+    Grammar(&'static regex::Error),
+}
 
 #[derive(Debug, Clone)]
 enum Rule {
@@ -57,10 +68,10 @@ static GRAMMAR: LazyLock<Result<Grammar, regex::Error>> = LazyLock::new(|| {
 });
 
 impl PrincipalMapping {
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let grammar = GRAMMAR.as_ref().map_err(ToString::to_string)?;
+    pub fn parse(text: &str) -> Result<Self, MappingError> {
+        let grammar = GRAMMAR.as_ref().map_err(MappingError::Grammar)?;
         let rules = grammar.rules(text).map(|rule| grammar.read(rule));
-        Ok(Self(rules.collect::<Result<_, String>>()?))
+        rules.collect::<Result<_, _>>().map(Self)
     }
 
     /// `None` if no rule matches, or if the first matching rule fails.
@@ -150,15 +161,17 @@ impl Grammar {
         rules.filter(|rule| !rule.is_empty())
     }
 
-    fn read(&self, rule: &str) -> Result<Rule, String> {
-        let parts = self.rule.captures(rule).ok_or_else(|| {
-            format!("{rule} is neither DEFAULT nor of the form RULE:pattern/replacement/[LU]")
-        })?;
+    fn read(&self, rule: &str) -> Result<Rule, MappingError> {
+        let parts = self
+            .rule
+            .captures(rule)
+            .ok_or_else(|| MappingError::Malformed(rule.to_owned()))?;
         let part = |at| parts.get(at).map_or("", |part| part.as_str());
         if part(1) == "DEFAULT" {
             return Ok(Rule::Default);
         }
-        let pattern = JavaRegex::new(part(2)).map_err(|reason| format!("{}: {reason}", part(2)))?;
+        let pattern = JavaRegex::new(part(2))
+            .map_err(|cause| MappingError::Pattern(part(2).to_owned(), cause))?;
         Ok(Rule::Pattern {
             replacement: self.with_literal_references(part(3), pattern.groups()),
             pattern: Box::new(pattern),

@@ -57,7 +57,7 @@ pub(crate) struct Passwords<'a> {
 
 pub(crate) fn read(bytes: &[u8], passwords: Passwords<'_>) -> Result<Contents, String> {
     if bytes.starts_with(&jks::MAGIC) {
-        return jks::read(bytes, passwords);
+        return jks::read(bytes, passwords).map_err(|error| error.to_string());
     }
     if bytes.windows(11).any(|window| window == b"-----BEGIN ") {
         return pem::read(bytes, passwords.key);

@@ -24,7 +24,9 @@ fn check_bucket(config: &BrokerConfig) -> Result<(), String> {
     let outcome = run_store_test(async {
         // The store must have the objects that the node's metadata names.
         if let Some(image) = dohle_broker::stored_metadata(config) {
-            check_location(config, &image).await?;
+            check_location(config, &image)
+                .await
+                .map_err(|error| error.to_string())?;
         }
         bucket.check().await.map_err(|error| error.to_string())
     });

@@ -51,7 +51,7 @@ fn create(config: &BrokerConfig) -> Result<ServiceList, BrokerError> {
         let registry = (*registry).clone();
         tiered.check_schemas_with(Box::new(move |node, topic, ids| {
             let registry = registry.clone();
-            Box::pin(async move { registry.missing_ids(&node, &topic, ids).await })
+            Box::pin(async move { Ok(registry.missing_ids(&node, &topic, ids).await?) })
         }));
     }
     #[cfg(feature = "iceberg")]

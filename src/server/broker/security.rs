@@ -49,7 +49,7 @@ pub enum SecurityError {
     #[error(transparent)]
     Listener(#[from] ListenerSecurityError),
     #[error("scram.first.users: {0}")]
-    FirstUsers(String),
+    FirstUsers(first_users::FirstUsersError),
     #[error("cannot create the cluster's internal key: {0}")]
     Begin(String),
 }

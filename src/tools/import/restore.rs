@@ -106,7 +106,13 @@ async fn command_digest(
     // For a takeover, include the original cluster's last heartbeat. If that cluster has run again, it may have deleted segments that the takeover
     // has already listed.
     let heartbeat = match request.take_over {
-        true => Some(archive.heartbeat(cluster).await?.map(|last| last.time.0)),
+        true => {
+            let last = archive.heartbeat(cluster).await;
+            Some(
+                last.map_err(|error| error.to_string())?
+                    .map(|last| last.time.0),
+            )
+        }
         false => None,
     };
     let mut topics = request.scope.topics.to_vec();
@@ -141,7 +147,8 @@ impl<'a> Restore<'a> {
         } else {
             ProgressFile::find(config)?
         };
-        let cluster = archive.find_cluster(request.cluster).await?;
+        let cluster = archive.find_cluster(request.cluster).await;
+        let cluster = cluster.map_err(|error| error.to_string())?;
         if request.take_over && saved::era_of(&cluster).is_some() {
             return Err(format!(
                 "--take-over: the tiered segments of {cluster} belong to the bucket's current owner; restore without this flag"
@@ -160,7 +167,8 @@ impl<'a> Restore<'a> {
             .map(|start| start.directory.clone());
         let (resumed, nothing) = (earlier.filter(|_| resumes), Progress::default());
         let progress = resumed.as_ref().map_or(&nothing, |file| &file.progress);
-        let plan = archive.plan(cluster, request.scope, progress).await?;
+        let plan = archive.plan(cluster, request.scope, progress).await;
+        let plan = plan.map_err(|error| error.to_string())?;
         Ok(Self {
             config,
             archive,
@@ -273,7 +281,7 @@ impl<'a> Restore<'a> {
         let takeover = self
             .take_over
             .then(|| runtime.block_on(supersede(config, plan, &directory)));
-        let era = takeover.transpose()?;
+        let era = takeover.transpose().map_err(|error| error.to_string())?;
         let temporary = self.temporary_config(&cluster_id)?;
         let image = open_stopped(&temporary)?
             .image()

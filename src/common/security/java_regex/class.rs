@@ -1,10 +1,10 @@
 //! Pattern elements that match a single character: bracketed classes, and the escapes that are also valid inside them.
 
-use super::{HORIZONTAL, SPACE, Translator, VERTICAL, WORD};
+use super::{HORIZONTAL, PatternError, SPACE, Translator, VERTICAL, WORD};
 
 impl Translator {
     /// Translates a character class after its `[`. The result includes the brackets.
-    pub(super) fn class(&mut self) -> Result<String, String> {
+    pub(super) fn class(&mut self) -> Result<String, PatternError> {
         let mut class = String::from("[");
         if self.consume_if('^') {
             class.push('^');
@@ -12,7 +12,7 @@ impl Translator {
         let mut is_empty = true;
         loop {
             self.skip_comments();
-            let c = self.next().ok_or("missing ]")?;
+            let c = self.next().ok_or(PatternError::Missing(']'))?;
             match c {
                 ']' if !is_empty => break,
                 '[' => class.push_str(&self.class()?),
@@ -38,7 +38,7 @@ impl Translator {
     }
 
     /// Reads the end of a range. Returns `first` if no range follows.
-    fn end_of_range(&mut self, first: char) -> Result<char, String> {
+    fn end_of_range(&mut self, first: char) -> Result<char, PatternError> {
         if self.rest.peek() != Some(&'-') {
             return Ok(first);
         }
@@ -48,16 +48,14 @@ impl Translator {
             return Ok(first);
         }
         self.next();
-        let c = self.next().ok_or("missing ]")?;
+        let c = self.next().ok_or(PatternError::Missing(']'))?;
         if c == '\\' && !self.begins_character() {
-            return Err(format!(
-                "the range that starts at {first} does not end in a character"
-            ));
+            return Err(PatternError::InvalidRangeEnd(first));
         }
         let last = self.character(c)?;
         match first <= last {
             true => Ok(last),
-            false => Err(format!("the range {first}-{last} is reversed")),
+            false => Err(PatternError::ReversedRange(first, last)),
         }
     }
 
@@ -69,11 +67,11 @@ impl Translator {
     }
 
     /// Reads a character, which may be escaped.
-    fn character(&mut self, c: char) -> Result<char, String> {
+    fn character(&mut self, c: char) -> Result<char, PatternError> {
         if c != '\\' {
             return Ok(c);
         }
-        let c = self.next().ok_or("the pattern ends with an unescaped \\")?;
+        let c = self.next().ok_or(PatternError::TrailingBackslash)?;
         let code = match c {
             't' => 0x09,
             'n' => 0x0a,
@@ -81,7 +79,7 @@ impl Translator {
             'f' => 0x0c,
             'a' => 0x07,
             'e' => 0x1b,
-            'c' => u32::from(self.next().ok_or("incomplete control character escape")?) ^ 0x40,
+            'c' => u32::from(self.next().ok_or(PatternError::IncompleteControl)?) ^ 0x40,
             '0' => self.octal()?,
             'x' if self.consume_if('{') => {
                 let code = self.digits(16, usize::MAX);
@@ -92,10 +90,10 @@ impl Translator {
             'u' => self.exactly(4)?,
             other => return Ok(other),
         };
-        char::from_u32(code).ok_or_else(|| format!("invalid code point {code:x}"))
+        char::from_u32(code).ok_or(PatternError::InvalidCodePoint(code))
     }
 
-    fn digits(&mut self, radix: u32, max: usize) -> Result<u32, String> {
+    fn digits(&mut self, radix: u32, max: usize) -> Result<u32, PatternError> {
         let mut code: Option<u32> = None;
         for _ in 0..max {
             let Some(c) = self.rest.next_if(|c| c.is_digit(radix)) else {
@@ -103,32 +101,32 @@ impl Translator {
             };
             let digit = c.to_digit(radix).unwrap_or(0);
             let longer = code.unwrap_or(0).checked_mul(radix);
-            code = Some(longer.ok_or("the code point is out of range")? + digit);
+            code = Some(longer.ok_or(PatternError::CodePointOverflow)? + digit);
         }
-        code.ok_or_else(|| "a numeric escape has no digits".to_owned())
+        code.ok_or(PatternError::NoDigits)
     }
 
-    fn exactly(&mut self, count: usize) -> Result<u32, String> {
+    fn exactly(&mut self, count: usize) -> Result<u32, PatternError> {
         let ahead = self.rest.clone().take(count);
         match ahead.filter(char::is_ascii_hexdigit).count() == count {
             true => self.digits(16, count),
-            false => Err("a numeric escape has too few digits".to_owned()),
+            false => Err(PatternError::TooFewDigits),
         }
     }
 
     /// Reads three digits only if the value fits in a byte.
-    fn octal(&mut self) -> Result<u32, String> {
+    fn octal(&mut self) -> Result<u32, PatternError> {
         let is_small = self.rest.peek().is_some_and(|c| *c <= '3');
         self.digits(8, if is_small { 3 } else { 2 })
     }
 
     /// Translates the escape after a backslash into a bracketed class.
-    pub(super) fn escaped_class(&mut self) -> Result<String, String> {
+    pub(super) fn escaped_class(&mut self) -> Result<String, PatternError> {
         if self.begins_character() {
             let c = self.character('\\')?;
             return Ok(format!("[{}]", self.range_with_case_folding(c, c)));
         }
-        let c = self.next().ok_or("the pattern ends with an unescaped \\")?;
+        let c = self.next().ok_or(PatternError::TrailingBackslash)?;
         let class = match c.to_ascii_lowercase() {
             'w' => WORD,
             'd' => "0-9",
@@ -140,14 +138,14 @@ impl Translator {
                 let not = if c == 'P' { "^" } else { "" };
                 return Ok(format!("[{not}{property}]"));
             }
-            _ => return Err(format!("\\{c} is not supported")),
+            _ => return Err(PatternError::UnsupportedEscape(c)),
         };
         let not = if c.is_ascii_uppercase() { "^" } else { "" };
         Ok(format!("[{not}{class}]"))
     }
 
     /// Translates a Unicode property after `\p`.
-    fn property(&mut self) -> Result<String, String> {
+    fn property(&mut self) -> Result<String, PatternError> {
         let mut name = String::new();
         if self.consume_if('{') {
             while let Some(c) = self.rest.next_if(|c| *c != '}') {
@@ -182,7 +180,7 @@ impl Translator {
                 let is_name = |c: char| c.is_ascii_alphanumeric() || "_=".contains(c);
                 return match !name.is_empty() && name.chars().all(is_name) {
                     true => Ok(format!(r"\p{{{name}}}")),
-                    false => Err(format!("the character property {name} is not supported")),
+                    false => Err(PatternError::UnsupportedProperty(name.to_owned())),
                 };
             }
         };

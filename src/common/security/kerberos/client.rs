@@ -75,7 +75,7 @@ pub struct Credentials {
 impl Credentials {
     /// Uses the newest keys of `principal`, or of the keytab's first principal.
     pub fn from_keytab(bytes: &[u8], principal: Option<&str>) -> Result<Self, Error> {
-        let mut entries = keytab::parse(bytes).map_err(Error::InvalidFile)?;
+        let mut entries = keytab::parse(bytes)?;
         let mut names = entries.iter().map(|entry| &entry.principal);
         let Some(client) = names.find(|name| is_selected(name, principal)).cloned() else {
             return Err(Error::PrincipalNotFound {

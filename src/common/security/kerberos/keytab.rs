@@ -4,6 +4,21 @@ use super::crypto::{EncryptionType, Key};
 use super::messages::Name;
 use crate::der::Reader;
 
+/// `wanted` describes the selected principals, and `found` lists the keytab's principals or encryption types.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum KeytabError {
+    #[error("not a keytab file; create one with ktadd or ktpass")]
+    NotKeytab,
+    #[error("the keytab is truncated or damaged; export it again")]
+    Damaged,
+    #[error("the keytab has no key for {wanted}; its principals are: {found}")]
+    NoKey { wanted: String, found: String },
+    #[error("the keytab has no AES key for {wanted}, only {found}; export it again with AES keys")]
+    NoAesKey { wanted: String, found: String },
+    #[error("the keytab has principals of several realms; set sasl.kerberos.default.realm")]
+    SeveralRealms,
+}
+
 pub(super) struct Entry {
     pub(super) principal: Name,
     pub(super) version: u32,
@@ -12,23 +27,22 @@ pub(super) struct Entry {
     pub(super) key: Option<Key>,
 }
 
-pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Entry>, &'static str> {
-    const DAMAGED: &str = "the keytab is truncated or damaged; export it again";
+pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Entry>, KeytabError> {
     let records = bytes.strip_prefix(&[5, 2]);
-    let mut remaining = records.ok_or("not a keytab file; create one with ktadd or ktpass")?;
+    let mut remaining = records.ok_or(KeytabError::NotKeytab)?;
     let mut entries = Vec::new();
     while !remaining.is_empty() {
-        let (length, rest) = remaining.split_first_chunk().ok_or(DAMAGED)?;
+        let (length, rest) = remaining.split_first_chunk().ok_or(KeytabError::Damaged)?;
         let length = i32::from_be_bytes(*length);
         if length == 0 {
             break;
         }
         let (record, rest) = rest
             .split_at_checked(length.unsigned_abs() as usize)
-            .ok_or(DAMAGED)?;
+            .ok_or(KeytabError::Damaged)?;
         // A negative length marks the space of a deleted entry.
         if length > 0 {
-            entries.push(entry(Reader(record)).ok_or(DAMAGED)?);
+            entries.push(entry(Reader(record)).ok_or(KeytabError::Damaged)?);
         }
         remaining = rest;
     }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use super::crypto::{Usage, encryption_type_name};
-use super::keytab::{self, Entry};
+use super::keytab::{self, Entry, KeytabError};
 use super::messages::{Encrypted, Name, supported_type};
 use super::{Cause, Failure, ShortNameRules};
 use dohle_base::cold::ColdSort;
@@ -56,12 +56,11 @@ pub struct Service {
 }
 
 impl Service {
-    /// The error describes a problem with the keytab.
     pub fn new(
         keytab: &[u8],
         settings: &ServiceSettings,
         rules: ShortNameRules,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, KeytabError> {
         let (entries, others): (Vec<Entry>, Vec<Entry>) = keytab::parse(keytab)?
             .into_iter()
             .partition(|entry| settings.selects(&entry.principal));
@@ -72,26 +71,17 @@ impl Service {
         };
         let Some(first) = entries.first() else {
             let found = principals(&others);
-            return Err(format!(
-                "the keytab has no key for {wanted}; its principals are: {found}"
-            ));
+            return Err(KeytabError::NoKey { wanted, found });
         };
         if entries.iter().all(|entry| entry.key.is_none()) {
             let found = encryption_types(entries.iter());
-            return Err(format!(
-                "the keytab has no AES key for {wanted}, only {found}; export it again with AES keys"
-            ));
+            return Err(KeytabError::NoAesKey { wanted, found });
         }
         let realm = &first.principal.realm;
         let default_realm = match &settings.default_realm {
             Some(configured) => configured.clone(),
             None if entries.iter().all(|entry| entry.principal.realm == *realm) => realm.clone(),
-            None => {
-                return Err(
-                    "the keytab has principals of several realms; set sasl.kerberos.default.realm"
-                        .to_owned(),
-                );
-            }
+            None => return Err(KeytabError::SeveralRealms),
         };
         Ok(Self {
             entries,
@@ -166,7 +156,7 @@ impl Service {
             return Err(Cause::NoUserName.with("anonymous tickets are not accepted"));
         }
         let name = self.rules.apply(&client.to_string(), &self.default_realm);
-        name.map_err(|reason| Cause::NoUserName.with(reason))
+        name.map_err(|reason| Cause::NoUserName.with(reason.to_string()))
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-use crate::java_regex::{JavaRegex, Unusable};
+use crate::java_regex::{JavaRegex, PatternError, Unusable};
 
 const OPTION: &str = "sasl.kerberos.principal.to.local.rules";
 
@@ -20,6 +20,41 @@ static RULE_SYNTAX: LazyLock<Result<Regex, regex::Error>> = LazyLock::new(|| {
         r"/?(?<case>[LU])?\z",
     ))
 });
+
+#[derive(Debug, thiserror::Error)]
+#[error("invalid rule {rule}: {cause}")]
+pub struct InvalidRule {
+    rule: String,
+    cause: RuleError,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum RuleError {
+    #[error("expected DEFAULT or RULE:[n:format](filter)s/pattern/replacement/")]
+    Malformed,
+    #[error("the number of components is too large")]
+    TooManyComponents,
+    #[error(transparent)]
+    Pattern(#[from] PatternError),
+    /// A bug: `RULE_SYNTAX` is invalid.
+    #[error("{0}")]
+    Grammar(&'static regex::Error),
+}
+
+/// Why a principal maps to no user. Rules are numbered from 1.
+#[derive(Debug, thiserror::Error)]
+pub enum NoUserName {
+    #[error("a principal must have the form name@REALM or name/instance@REALM")]
+    MalformedPrincipal,
+    #[error("rule {number} of {OPTION} yields {user}, but a user name cannot contain / or @")]
+    InvalidName { number: usize, user: String },
+    #[error(
+        "rule {number} of {OPTION} has an invalid $ reference, or its pattern is too expensive"
+    )]
+    UnusableRule { number: usize },
+    #[error("no rule in {OPTION} applies, and the default realm is {default_realm}")]
+    NoRule { default_realm: String },
+}
 
 #[derive(Debug, Clone)]
 pub struct ShortNameRules(Vec<Rule>);
@@ -42,26 +77,27 @@ struct CustomRule {
 }
 
 impl ShortNameRules {
-    pub fn parse(rules: &[String]) -> Result<Self, String> {
+    pub fn parse(rules: &[String]) -> Result<Self, InvalidRule> {
         let rules = rules.iter().map(|rule| match rule.as_str() {
             "DEFAULT" => Ok(Rule::Default),
             text => match CustomRule::parse(text) {
                 Ok(rule) => Ok(Rule::Custom(Box::new(rule))),
-                Err(reason) => Err(format!("invalid rule {text}: {reason}")),
+                Err(cause) => Err(InvalidRule {
+                    rule: text.to_owned(),
+                    cause,
+                }),
             },
         });
         rules.collect::<Result<_, _>>().map(Self)
     }
 
-    /// Maps `name@REALM` or `name/instance@REALM`. The error explains why the principal has no user name.
-    pub fn apply(&self, principal: &str, default_realm: &str) -> Result<String, String> {
+    /// Maps `name@REALM` or `name/instance@REALM`.
+    pub fn apply(&self, principal: &str, default_realm: &str) -> Result<String, NoUserName> {
         let (name, realm) = principal.split_once('@').unwrap_or((principal, ""));
         let parts: Vec<&str> = std::iter::once(realm).chain(name.split('/')).collect();
         // `\/` is a slash inside a component, which must not be mistaken for a separator.
         if parts.len() > 3 || realm.contains(['/', '@']) || name.contains("\\/") {
-            return Err(
-                "a principal must have the form name@REALM or name/instance@REALM".to_owned(),
-            );
+            return Err(NoUserName::MalformedPrincipal);
         }
         for (number, rule) in (1..).zip(&self.0) {
             let (mapped, change_case): (_, fn(&str) -> String) = match rule {
@@ -72,34 +108,26 @@ impl ShortNameRules {
             match mapped {
                 Ok(None) => {}
                 Ok(Some(user)) if user.contains(['/', '@']) => {
-                    return Err(format!(
-                        "rule {number} of {OPTION} yields {user}, but a user name cannot contain / or @"
-                    ));
+                    return Err(NoUserName::InvalidName { number, user });
                 }
                 Ok(Some(user)) => return Ok(change_case(&user)),
-                Err(Unusable) => {
-                    return Err(format!(
-                        "rule {number} of {OPTION} has an invalid $ reference, or its pattern is too expensive"
-                    ));
-                }
+                Err(Unusable) => return Err(NoUserName::UnusableRule { number }),
             }
         }
-        Err(format!(
-            "no rule in {OPTION} applies, and the default realm is {default_realm}"
-        ))
+        Err(NoUserName::NoRule {
+            default_realm: default_realm.to_owned(),
+        })
     }
 }
 
 impl CustomRule {
-    fn parse(text: &str) -> Result<Self, String> {
-        let syntax = RULE_SYNTAX.as_ref().map_err(ToString::to_string)?;
-        let parts = syntax.captures(text);
-        let parts =
-            parts.ok_or("expected DEFAULT or RULE:[n:format](filter)s/pattern/replacement/")?;
+    fn parse(text: &str) -> Result<Self, RuleError> {
+        let syntax = RULE_SYNTAX.as_ref().map_err(RuleError::Grammar)?;
+        let parts = syntax.captures(text).ok_or(RuleError::Malformed)?;
         let part = |name: &str| parts.name(name).map(|part| part.as_str());
         let count = part("count").and_then(|count| count.parse().ok());
         Ok(Self {
-            components: count.ok_or("the number of components is too large")?,
+            components: count.ok_or(RuleError::TooManyComponents)?,
             format: part("format").unwrap_or_default().to_owned(),
             filter: part("filter").map(JavaRegex::new).transpose()?,
             pattern: part("pattern").map(JavaRegex::new).transpose()?,
@@ -147,7 +175,7 @@ impl CustomRule {
 mod tests {
     use super::*;
 
-    fn parse(rules: &str) -> Result<ShortNameRules, String> {
+    fn parse(rules: &str) -> Result<ShortNameRules, InvalidRule> {
         ShortNameRules::parse(&rules.split(',').map(str::to_owned).collect::<Vec<_>>())
     }
 
@@ -190,7 +218,10 @@ mod tests {
             "RULE:[1:$1]((a|b))",
             "RULE:[1:$1]s/[//",
         ] {
-            assert!(parse(rule).unwrap_err().contains(rule), "{rule}");
+            assert!(
+                parse(rule).unwrap_err().to_string().contains(rule),
+                "{rule}"
+            );
         }
     }
 }

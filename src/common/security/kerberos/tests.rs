@@ -55,7 +55,7 @@ pub(super) fn keytab(entries: &[(&str, u8, u8)]) -> Vec<u8> {
     file
 }
 
-fn service(keytab: &[u8], principal: &str) -> Result<Service, String> {
+fn service(keytab: &[u8], principal: &str) -> Result<Service, KeytabError> {
     let settings = ServiceSettings {
         principal: principal.to_owned(),
         service_name: Some("kafka".to_owned()),
@@ -64,7 +64,7 @@ fn service(keytab: &[u8], principal: &str) -> Result<Service, String> {
     Service::new(
         keytab,
         &settings,
-        ShortNameRules::parse(&["DEFAULT".to_owned()])?,
+        ShortNameRules::parse(&["DEFAULT".to_owned()]).unwrap(),
     )
 }
 
@@ -469,7 +469,7 @@ fn an_unusable_keytab_is_explained() {
         ),
     ];
     for (file, expected) in table {
-        let error = service(&file, "*").err().unwrap();
+        let error = service(&file, "*").err().unwrap().to_string();
         assert!(error.contains(expected), "{error}");
     }
 }

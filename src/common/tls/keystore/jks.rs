@@ -4,20 +4,30 @@ use aws_lc_rs::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::{Chain, Contents, KeyEntry, Passwords, java_maps, pkcs8_key};
-use dohle_security::der::Reader;
+use dohle_security::der::{ReadError, Reader};
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum JksError {
+    #[error(transparent)]
+    Malformed(#[from] ReadError),
+    #[error("the store password is wrong, or the file is damaged")]
+    WrongStorePassword,
+    #[error("cannot decrypt the private key: ssl.key.password is wrong or not set")]
+    WrongKeyPassword,
+}
 
 pub(super) const MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];
 
 /// As in Java, integrity is not checked without a password. `cacerts` is read this way.
-pub(super) fn read(bytes: &[u8], passwords: Passwords<'_>) -> Result<Contents, String> {
+pub(super) fn read(bytes: &[u8], passwords: Passwords<'_>) -> Result<Contents, JksError> {
     const DIGEST: usize = 20;
     let (content, digest) = bytes
         .split_at_checked(bytes.len().saturating_sub(DIGEST))
-        .ok_or("the data is truncated")?;
+        .ok_or(ReadError::Truncated)?;
     if let Some(password) = passwords.store {
         let whole = sha1(&[&utf16(password), b"Mighty Aphrodite", content]);
         if whole != digest {
-            return Err("the store password is wrong, or the file is damaged".to_owned());
+            return Err(JksError::WrongStorePassword);
         }
     }
     let mut reader = Reader(content);
@@ -38,10 +48,10 @@ pub(super) fn read(bytes: &[u8], passwords: Passwords<'_>) -> Result<Contents, S
         let key = reader.field(4)?;
         let count = reader.number(4)?;
         let chain = (0..count).map(|_| certificate(&mut reader, version));
-        let chain = chain.collect::<Result<Chain, String>>()?;
+        let chain = chain.collect::<Result<Chain, _>>()?;
         contents.trusted.extend(chain.first().cloned());
         let entry = KeyEntry {
-            key: unlock(key, passwords.key),
+            key: unlock(key, passwords.key).map_err(|error| error.to_string()),
             alias: alias.clone(),
             chain,
         };
@@ -54,7 +64,10 @@ pub(super) fn read(bytes: &[u8], passwords: Passwords<'_>) -> Result<Contents, S
     Ok(contents)
 }
 
-fn certificate(reader: &mut Reader<'_>, version: usize) -> Result<CertificateDer<'static>, String> {
+fn certificate(
+    reader: &mut Reader<'_>,
+    version: usize,
+) -> Result<CertificateDer<'static>, JksError> {
     if version > 1 {
         reader.field(2)?;
     }
@@ -62,7 +75,7 @@ fn certificate(reader: &mut Reader<'_>, version: usize) -> Result<CertificateDer
 }
 
 /// The layout is salt, key, digest. The key is masked with a chain of digests that starts from the password and the salt.
-fn unlock(encrypted: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, String> {
+fn unlock(encrypted: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, JksError> {
     let mut outer = Reader(Reader(encrypted).der()?);
     // Skip the algorithm identifier, since there is only one algorithm.
     outer.der()?;
@@ -77,9 +90,7 @@ fn unlock(encrypted: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, St
         key.extend(piece.iter().zip(&mask).map(|(byte, mask)| byte ^ mask));
     }
     if sha1(&[&password, &key]) != protected.0 {
-        return Err(
-            "cannot decrypt the private key: ssl.key.password is wrong or not set".to_owned(),
-        );
+        return Err(JksError::WrongKeyPassword);
     }
     Ok(pkcs8_key(&key))
 }

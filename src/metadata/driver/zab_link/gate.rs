@@ -66,7 +66,7 @@ impl Gate {
             voters: zab_settings::voters(config),
             users: users.map_err(|reason| LinkError::Rules {
                 option,
-                why: reason,
+                why: reason.to_string(),
             })?,
             authorizer: match Credentials::of(config).authorizes_certificates() {
                 true => authorizer::configured(config),

@@ -225,7 +225,12 @@ fn acl_entry(words: &[String]) -> Result<(Vec<Acl>, Option<Mistake>), String> {
     if !is_host(host) {
         return Err("the host must be an IP address or a CIDR range".to_owned());
     }
-    let (principal, resource): (Principal, Pattern) = (principal.parse()?, resource.parse()?);
+    let principal = principal
+        .parse::<Principal>()
+        .map_err(|error| error.to_string())?;
+    let resource = resource
+        .parse::<Pattern>()
+        .map_err(|error| error.to_string())?;
     if resource.kind == ResourceType::Cluster && resource.name != CLUSTER {
         return Err("the cluster resource takes no name; write only cluster".to_owned());
     }
@@ -241,7 +246,9 @@ fn acl_entry(words: &[String]) -> Result<(Vec<Acl>, Option<Mistake>), String> {
         operation,
         permission,
     };
-    let operations: Operations = operations.parse()?;
+    let operations = operations
+        .parse::<Operations>()
+        .map_err(|error| error.to_string())?;
     let mistake = acl_mistake(&principal, &operations, &resource, host);
     Ok((operations.0.into_iter().map(acl).collect(), mistake))
 }
@@ -286,7 +293,8 @@ fn add_quota_entry(words: &[String], quotas: &mut BTreeMap<QuotaId, Limit>) -> R
             "client" => &mut entity.client_id,
             "ip" => &mut entity.ip,
             _ => {
-                let key = QuotaKey::named(parse_quota_name(name)?).ok_or(FORM)?;
+                let name = parse_quota_name(name).map_err(|error| error.to_string())?;
+                let key = QuotaKey::named(name).ok_or(FORM)?;
                 limits.push((key, limit(key, value)?));
                 continue;
             }

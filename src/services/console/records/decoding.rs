@@ -93,7 +93,7 @@ impl Registry {
                     let schema = self.schema(subject, SchemaId::Id(id));
                     Ok(Some((id, schema.map_err(|error| error.to_string())?)))
                 }
-                Err(RegistryError::NotFound(_)) => Ok(None),
+                Err(RegistryError::NotFound(_) | RegistryError::WrongUrl) => Ok(None),
                 Err(error) => Err(error.to_string()),
             },
             Self::Unavailable(reason) => Err(reason.clone()),

@@ -274,7 +274,7 @@ impl OutsideRegistry {
     fn found<T>(&self, response: std::result::Result<T, RegistryError>) -> Result<Option<T>> {
         match response {
             Ok(value) => Ok(Some(value)),
-            Err(error) if error.is_missing_entry() => Ok(None),
+            Err(RegistryError::NotFound(_)) => Ok(None),
             Err(error) => Err(unavailable(format!("{}: {error}", self.option))),
         }
     }

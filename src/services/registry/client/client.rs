@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use dohle_base::url_credentials;
-use dohle_http_client::{ClientTls, HttpClient, HttpResponse, split_urls};
+use dohle_http_client::{ClientTls, HttpClient, HttpError, HttpResponse, split_urls};
 use dohle_registry_formats::wire::SchemaId;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -108,6 +108,7 @@ impl RegistryClient {
                     self.current.store(index, Ordering::Relaxed);
                     return match response.status {
                         200..300 => Ok(response.body),
+                        404 if error_body(&response).is_none() => Err(RegistryError::WrongUrl),
                         404 => Err(RegistryError::NotFound(error_message(&response))),
                         status => {
                             let mut message = error_message(&response);
@@ -118,7 +119,7 @@ impl RegistryClient {
                         }
                     };
                 }
-                Err(error) => cause = error,
+                Err(error) => cause = error.to_string(),
             }
         }
         Err(RegistryError::Unavailable(format!(
@@ -132,43 +133,35 @@ impl RegistryClient {
         method: &str,
         path: &str,
         body: Option<&str>,
-    ) -> Result<HttpResponse, String> {
+    ) -> Result<HttpResponse, HttpError> {
         let client = match client.get() {
             Some(client) => client,
             None => {
-                let new = HttpClient::new(url, &self.tls, self.timeout);
-                let new = new.map_err(|error| error.to_string())?;
+                let new = HttpClient::new(url, &self.tls, self.timeout)?;
                 client.get_or_init(|| new)
             }
         };
         let send = || client.request_json(method, path, body, self.authorization.as_deref());
         let started = Instant::now();
         // A server may close a connection just as it is reused. Only a deletion has another result when it is repeated.
-        let response = send().or_else(|error| {
-            match method != "DELETE" && started.elapsed() < self.timeout / 10 {
+        send().or_else(
+            |error| match method != "DELETE" && started.elapsed() < self.timeout / 10 {
                 true => send(),
                 false => Err(error),
-            }
-        });
-        response.map_err(|error| error.to_string())
+            },
+        )
     }
 }
 
-const WRONG_URL: &str = "HTTP status 404: check the schema registry's URL";
-
-impl RegistryError {
-    /// Whether a registry has reported a missing schema or subject, as opposed to status 404 from another kind of server.
-    pub fn is_missing_entry(&self) -> bool {
-        matches!(self, Self::NotFound(message) if message != WRONG_URL)
-    }
+fn error_body(response: &HttpResponse) -> Option<ErrorBody> {
+    serde_json::from_str(&response.body).ok()
 }
 
 fn error_message(response: &HttpResponse) -> String {
     let status = response.status;
-    match serde_json::from_str::<ErrorBody>(&response.body) {
-        Ok(body) => format!("{} (HTTP status {status})", body.message),
-        Err(_) if status == 404 => WRONG_URL.to_owned(),
-        Err(_) => format!("HTTP status {status}"),
+    match error_body(response) {
+        Some(body) => format!("{} (HTTP status {status})", body.message),
+        None => format!("HTTP status {status}"),
     }
 }
 
@@ -178,9 +171,11 @@ impl IdSource for RegistryClient {
             SchemaId::Id(id) => {
                 match self.get(&format!("/schemas/ids/{id}?subject={}", encode(subject))) {
                     // Retry without the subject, because the producer may have used another subject name strategy.
-                    Err(RegistryError::NotFound(_) | RegistryError::Rejected { .. }) => {
-                        self.get(&format!("/schemas/ids/{id}"))
-                    }
+                    Err(
+                        RegistryError::NotFound(_)
+                        | RegistryError::WrongUrl
+                        | RegistryError::Rejected { .. },
+                    ) => self.get(&format!("/schemas/ids/{id}")),
                     found => found,
                 }
             }
@@ -201,7 +196,9 @@ impl Source for RegistryClient {
     fn version(&self, subject: &str, version: i32) -> Result<StoredSchema, RegistryError> {
         let path = format!("/subjects/{}/versions/{version}", encode(subject));
         match self.get(&path) {
-            Err(RegistryError::NotFound(_)) => self.get(&format!("{path}?deleted=true")),
+            Err(RegistryError::NotFound(_) | RegistryError::WrongUrl) => {
+                self.get(&format!("{path}?deleted=true"))
+            }
             found => found,
         }
     }

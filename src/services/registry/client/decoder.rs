@@ -163,7 +163,9 @@ pub fn decode(schema: Lookup, framed: Framed<'_>) -> Result<String, DecodeError>
     };
     let schema = match schema {
         Ok(schema) => schema,
-        Err(RegistryError::NotFound(_)) => return Err(DecodeError::UnknownSchema(id())),
+        Err(RegistryError::NotFound(_) | RegistryError::WrongUrl) => {
+            return Err(DecodeError::UnknownSchema(id()));
+        }
         Err(error) => return Err(DecodeError::Failed(format!("schema {}: {error}", id()))),
     };
     let decoded = schema.decode(framed.payload, framed.message_indexes);
@@ -203,7 +205,7 @@ impl Decoder {
         let hidden = || Err(RegistryError::NotFound(HIDDEN.to_owned()));
         // This lookup applies the limits for unknown ids.
         match self.schema(source, subject, id) {
-            Err(RegistryError::NotFound(_)) => return hidden(),
+            Err(RegistryError::NotFound(_) | RegistryError::WrongUrl) => return hidden(),
             Err(error @ RegistryError::Unavailable(_)) => return Err(error),
             Ok(_) | Err(_) => {}
         }

@@ -13,4 +13,6 @@ mod tests;
 pub use client::{RegistryClient, encode};
 pub use comparison::{Problem, diff, problems, readable};
 pub use decoder::{DecodeError, Decoder, Field, decode};
-pub use source::{IdSource, Reference, RegistryError, Source, StoredSchema, context_prefix};
+pub use source::{
+    IdSource, InvalidReference, Reference, RegistryError, Source, StoredSchema, context_prefix,
+};

@@ -12,6 +12,9 @@ use serde_json::Value;
 pub enum RegistryError {
     #[error("{0}")]
     NotFound(String),
+    /// Status 404 from another kind of server, or from a registry that lacks the route.
+    #[error("HTTP status 404: check the schema registry's URL")]
+    WrongUrl,
     /// The registry rejected the request, and a retry would fail too.
     #[error("{message}")]
     Rejected { status: u16, message: String },
@@ -47,9 +50,13 @@ pub struct Reference {
     pub version: i32,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("a reference must be NAME=SUBJECT:VERSION, where VERSION is a number")]
+pub struct InvalidReference;
+
 impl Reference {
     /// Parses `NAME=SUBJECT:VERSION`.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, InvalidReference> {
         let parsed = text.split_once('=').and_then(|(name, target)| {
             let (subject, version) = target.rsplit_once(':')?;
             Some(Self {
@@ -58,9 +65,7 @@ impl Reference {
                 version: version.parse().ok()?,
             })
         });
-        parsed.ok_or_else(|| {
-            "a reference must be NAME=SUBJECT:VERSION, where VERSION is a number".to_owned()
-        })
+        parsed.ok_or(InvalidReference)
     }
 }
 
@@ -171,9 +176,9 @@ fn fetch_reference(
 ) -> Result<StoredSchema, RegistryError> {
     let (subject, version) = (&reference.subject, reference.version);
     match source.version(subject, version) {
-        Err(RegistryError::NotFound(_)) => Err(RegistryError::Invalid(format!(
-            "the reference to version {version} of subject {subject} was not found"
-        ))),
+        Err(RegistryError::NotFound(_) | RegistryError::WrongUrl) => Err(RegistryError::Invalid(
+            format!("the reference to version {version} of subject {subject} was not found"),
+        )),
         found => found,
     }
 }

@@ -31,9 +31,11 @@ pub(crate) fn with_subjects(client: &RegistryClient, id: SchemaId, subject: &str
     let listed = match id {
         SchemaId::Id(id) => match list(client, id, Some(subject)) {
             // `by_id` makes the same second attempt.
-            Err(RegistryError::NotFound(_) | RegistryError::Rejected { .. }) => {
-                list(client, id, None)
-            }
+            Err(
+                RegistryError::NotFound(_)
+                | RegistryError::WrongUrl
+                | RegistryError::Rejected { .. },
+            ) => list(client, id, None),
             found => found,
         },
         SchemaId::Guid(guid) => list_by_guid(client, guid),

@@ -442,7 +442,7 @@ fn delete(
                 |candidate: &i32| version.is_none_or(|own| own == candidate.unsigned_abs());
             numbers.iter().any(is_selected)
         };
-        if !matches!(error, RegistryError::NotFound(_)) || !exists() {
+        if !matches!(error, RegistryError::NotFound(_) | RegistryError::WrongUrl) || !exists() {
             return Err(error);
         }
         let cause = match permanent {

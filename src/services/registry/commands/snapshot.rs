@@ -30,7 +30,11 @@ pub fn optional<T: DeserializeOwned>(
 ) -> Result<Option<T>, RegistryError> {
     match registry.get(path) {
         Ok(found) => Ok(Some(found)),
-        Err(RegistryError::NotFound(_) | RegistryError::Rejected { status: 405, .. }) => Ok(None),
+        Err(
+            RegistryError::NotFound(_)
+            | RegistryError::WrongUrl
+            | RegistryError::Rejected { status: 405, .. },
+        ) => Ok(None),
         Err(error) => Err(error),
     }
 }

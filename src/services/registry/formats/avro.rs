@@ -6,12 +6,14 @@ pub mod binary;
 mod compatibility;
 mod decode;
 mod encode;
+mod error;
 mod logical;
 mod parse;
 mod print;
 
 use std::collections::BTreeSet;
 
+pub(crate) use self::error::AvroError;
 use crate::json::Json;
 use crate::mismatch::Mismatch;
 use crate::{Dependency, Direction, Incompatibility, SchemaError, Strictness, ValueError};
@@ -169,7 +171,7 @@ impl Schema {
         dependencies: &[Dependency],
         strictness: Strictness,
     ) -> Result<Self, SchemaError> {
-        parse::parse(text, dependencies, strictness).map_err(SchemaError)
+        parse::parse(text, dependencies, strictness).map_err(SchemaError::new)
     }
 
     pub(crate) fn canonical(&self) -> String {

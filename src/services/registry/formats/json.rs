@@ -3,14 +3,14 @@
 //! serde_json checks the syntax and decodes strings. Printing matches Jackson, because schema GUIDs are hashes of Jackson's output.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
+use std::fmt::{self, Write as _};
 
 use dohle_base::cold::ColdSort;
 use num_bigint::{BigInt, Sign};
 use serde::de::IgnoredAny;
 
 use crate::limits::{MAX_DEPTH, MAX_STEPS};
-use crate::tree_claim;
+use crate::tree_claim::{self, TreeTooLarge};
 
 /// The memory of a value in a tree, with its name and its share of its parent's spare capacity.
 const VALUE_BYTES: usize = 160;
@@ -50,15 +50,14 @@ pub(crate) struct Style {
 }
 
 impl Json {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, JsonError> {
         Self::parse_nested(text, MAX_DEPTH)
     }
 
     /// Allows `levels` nested arrays and objects, for formats in which one level of nesting takes several.
-    pub(crate) fn parse_nested(text: &str, levels: usize) -> Result<Self, String> {
+    pub(crate) fn parse_nested(text: &str, levels: usize) -> Result<Self, JsonError> {
         // Skipping a value does not recurse, so any depth is safe here.
-        serde_json::from_str::<IgnoredAny>(text)
-            .map_err(|error| format!("invalid JSON: {error}"))?;
+        serde_json::from_str::<IgnoredAny>(text).map_err(JsonError::Syntax)?;
         let mut builder = Builder {
             text,
             offset: 0,
@@ -66,7 +65,7 @@ impl Json {
         };
         builder
             .value(levels)
-            .map_err(|cause| format!("{cause} {}", position(text, builder.offset)))
+            .map_err(|cause| JsonError::Tree(cause, position(text, builder.offset)))
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&Self> {
@@ -184,18 +183,16 @@ impl Builder<'_> {
         !is_closed
     }
 
-    fn value(&mut self, levels_left: usize) -> Result<Json, String> {
+    fn value(&mut self, levels_left: usize) -> Result<Json, TreeError> {
         let first = self.peek();
         let offset = self.offset;
         self.values += 1;
         if self.values > MAX_STEPS {
-            return Err(format!(
-                "the number of JSON values exceeds the limit of {MAX_STEPS}"
-            ));
+            return Err(TreeError::TooManyValues);
         }
         tree_claim::claim(self.values * VALUE_BYTES)?;
         let kind = match first {
-            Some(b'[' | b'{') if levels_left == 0 => return Err(too_deep()),
+            Some(b'[' | b'{') if levels_left == 0 => return Err(TooDeep.into()),
             Some(b'[') => self.array(levels_left - 1)?,
             Some(b'{') => self.object(levels_left - 1)?,
             Some(b'"') => Kind::String(self.string()?),
@@ -204,7 +201,7 @@ impl Builder<'_> {
         Ok(Json { offset, kind })
     }
 
-    fn array(&mut self, levels_left: usize) -> Result<Kind, String> {
+    fn array(&mut self, levels_left: usize) -> Result<Kind, TreeError> {
         self.offset += 1;
         let mut items = Vec::new();
         while self.has_next() {
@@ -214,7 +211,7 @@ impl Builder<'_> {
         Ok(Kind::Array(items))
     }
 
-    fn object(&mut self, levels_left: usize) -> Result<Kind, String> {
+    fn object(&mut self, levels_left: usize) -> Result<Kind, TreeError> {
         self.offset += 1;
         let mut members: Vec<(String, Json)> = Vec::new();
         let mut indexes = BTreeMap::new();
@@ -230,13 +227,13 @@ impl Builder<'_> {
         Ok(Kind::Object(members))
     }
 
-    fn string(&mut self) -> Result<String, String> {
+    fn string(&mut self) -> Result<String, TreeError> {
         let rest = self.text.get(self.offset..).unwrap_or_default();
         let mut strings = serde_json::Deserializer::from_str(rest).into_iter::<String>();
         let string = strings
             .next()
             .and_then(Result::ok)
-            .ok_or("invalid JSON: unpaired surrogate in the string")?;
+            .ok_or(TreeError::UnpairedSurrogate)?;
         self.offset += strings.byte_offset();
         Ok(string)
     }
@@ -257,12 +254,45 @@ impl Builder<'_> {
     }
 }
 
-pub(crate) fn too_deep() -> String {
-    format!("the nesting exceeds the depth limit of {MAX_DEPTH} levels")
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JsonError {
+    #[error("invalid JSON: {0}")]
+    Syntax(serde_json::Error),
+    #[error("{0} {1}")]
+    Tree(TreeError, Position),
 }
 
-/// Describes a byte offset in the same form as serde_json's errors.
-pub(crate) fn position(text: &str, offset: usize) -> String {
+/// Why a text with valid syntax has no tree.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TreeError {
+    #[error("the number of JSON values exceeds the limit of {MAX_STEPS}")]
+    TooManyValues,
+    #[error(transparent)]
+    TooDeep(#[from] TooDeep),
+    #[error(transparent)]
+    TooLarge(#[from] TreeTooLarge),
+    #[error("invalid JSON: unpaired surrogate in the string")]
+    UnpairedSurrogate,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the nesting exceeds the depth limit of {MAX_DEPTH} levels")]
+pub(crate) struct TooDeep;
+
+/// Is shown in the same form as in serde_json's errors.
+#[derive(Debug)]
+pub(crate) struct Position {
+    line: usize,
+    column: usize,
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "at line {} column {}", self.line, self.column)
+    }
+}
+
+pub(crate) fn position(text: &str, offset: usize) -> Position {
     let before = text.get(..offset).unwrap_or(text);
     let column = before
         .rsplit('\n')
@@ -270,11 +300,10 @@ pub(crate) fn position(text: &str, offset: usize) -> String {
         .unwrap_or_default()
         .chars()
         .count();
-    format!(
-        "at line {} column {}",
-        before.matches('\n').count() + 1,
-        column + 1
-    )
+    Position {
+        line: before.matches('\n').count() + 1,
+        column: column + 1,
+    }
 }
 
 /// Shortens user input for a message.

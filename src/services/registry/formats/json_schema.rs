@@ -6,6 +6,7 @@
 mod compatibility;
 mod dialect;
 mod documents;
+mod error;
 mod graph;
 mod metered;
 mod typed;
@@ -17,6 +18,7 @@ use crate::json::{self, Json, Kind, Numbers, Style};
 use crate::limits::MAX_DECODED_BYTES;
 use crate::{Dependency, Direction, Incompatibility, SchemaError, Strictness, ValueError};
 use documents::Documents;
+pub(crate) use error::Invalid;
 use graph::Graph;
 use validator::Validator;
 
@@ -24,8 +26,8 @@ use validator::Validator;
 pub(crate) struct Schema {
     tree: Json,
     dependencies: Vec<Dependency>,
-    graph: OnceLock<Result<Graph, String>>,
-    validator: OnceLock<Result<Box<Validator>, String>>,
+    graph: OnceLock<Result<Graph, Invalid>>,
+    validator: OnceLock<Result<Box<Validator>, Invalid>>,
 }
 
 impl Schema {
@@ -34,12 +36,15 @@ impl Schema {
         dependencies: &[Dependency],
         strictness: Strictness,
     ) -> Result<Self, SchemaError> {
-        let tree = Json::parse(text).map_err(SchemaError)?;
+        let tree = Json::parse(text).map_err(|error| SchemaError::new(Invalid::Json(error)))?;
+        let at = |cause, json: &Json| {
+            SchemaError::new(Invalid::At(
+                Box::new(cause),
+                json::position(text, json.offset),
+            ))
+        };
         if !matches!(tree.kind, Kind::Object(_) | Kind::Bool(_)) {
-            let position = json::position(text, tree.offset);
-            return Err(SchemaError(format!(
-                "a JSON schema must be an object or a boolean {position}"
-            )));
+            return Err(at(Invalid::NotSchema, &tree));
         }
         let schema = Self {
             tree,
@@ -49,18 +54,21 @@ impl Schema {
         };
         // The validator is not kept, because most registered schemas never validate a value.
         if strictness != Strictness::Stored
-            && let Err(Invalid { cause, pointer }) = schema
+            && let Err(cause) = schema
                 .documents()
-                .map_err(Invalid::from)
                 .and_then(|documents| Validator::compile(&documents))
         {
-            return Err(SchemaError(match pointer {
-                Some(pointer) => format!(
-                    "{cause} {}",
-                    json::position(text, schema.tree.nearest(&pointer).offset)
-                ),
-                None => cause,
-            }));
+            let pointer = match &cause {
+                Invalid::Unretrievable { target, .. } | Invalid::MissingTarget(target) => {
+                    documents::find_reference(&schema.tree, target)
+                }
+                Invalid::MetaSchema { pointer, .. } => Some(pointer.clone()),
+                _ => None,
+            };
+            return Err(match pointer {
+                Some(pointer) => at(cause, schema.tree.nearest(&pointer)),
+                None => SchemaError::new(cause),
+            });
         }
         Ok(schema)
     }
@@ -109,9 +117,7 @@ impl Schema {
             .into_iter()
             .find(|name| name.starts_with("$$"))
         {
-            Some(name) => Err(SchemaError(format!(
-                "the property '{name:.60}' has the reserved prefix $$; rename the property"
-            ))),
+            Some(name) => Err(SchemaError::new(Invalid::ReservedProperty(name.to_owned()))),
             None => Ok(()),
         }
     }
@@ -135,22 +141,17 @@ impl Schema {
 
     /// Does not validate the value, so that a user can inspect an invalid one.
     pub(crate) fn decode(&self, payload: &[u8]) -> Result<String, ValueError> {
-        Ok(Json::parse(payload_text(payload)?)
-            .map_err(ValueError)?
-            .compact())
+        Ok(Json::parse(payload_text(payload)?)?.compact())
     }
 
     pub(crate) fn validate(&self, payload: &[u8]) -> Result<(), ValueError> {
-        let validator = self.validator.get_or_init(|| {
-            let compiled = Validator::compile(&self.documents()?);
-            compiled.map(Box::new).map_err(|invalid| invalid.cause)
-        });
+        let validator = self
+            .validator
+            .get_or_init(|| Validator::compile(&self.documents()?).map(Box::new));
         let validator = validator
             .as_ref()
             .map_err(|cause| ValueError(format!("the stored schema is invalid: {cause}")))?;
-        validator
-            .validate(payload_text(payload)?)
-            .map_err(ValueError)
+        validator.validate(payload_text(payload)?)
     }
 
     pub(crate) fn encode(&self, json: &str) -> Result<Vec<u8>, ValueError> {
@@ -158,13 +159,12 @@ impl Schema {
         self.validate(&payload).map(|()| payload)
     }
 
-    fn documents(&self) -> Result<Documents<'_>, String> {
+    fn documents(&self) -> Result<Documents<'_>, Invalid> {
         Documents::new(&self.tree, &self.dependencies)
     }
 
-    fn graph(&self) -> &Result<Graph, String> {
-        self.graph
-            .get_or_init(|| Graph::load(&self.documents()?).map_err(|invalid| invalid.cause))
+    fn graph(&self) -> &Result<Graph, Invalid> {
+        self.graph.get_or_init(|| Graph::load(&self.documents()?))
     }
 }
 
@@ -175,23 +175,6 @@ pub(crate) fn payload_text(payload: &[u8]) -> Result<&str, ValueError> {
         )));
     }
     std::str::from_utf8(payload).map_err(|error| ValueError(format!("invalid JSON: {error}")))
-}
-
-/// The reason why a schema is invalid.
-#[derive(Debug)]
-struct Invalid {
-    cause: String,
-    /// The location in the schema, if it is known.
-    pointer: Option<String>,
-}
-
-impl From<String> for Invalid {
-    fn from(cause: String) -> Self {
-        Self {
-            cause,
-            pointer: None,
-        }
-    }
 }
 
 #[cfg(test)]

@@ -59,14 +59,48 @@ pub enum Strictness {
 }
 
 /// The reason why a schema is invalid. The message includes the position, or names the limit that the schema exceeds.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct SchemaError(pub String);
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct SchemaError(SchemaCause);
+
+#[derive(Debug, thiserror::Error)]
+enum SchemaCause {
+    #[error("the schema has {found} {unit}, but the limit is {limit}")]
+    TooLarge {
+        found: usize,
+        limit: usize,
+        unit: &'static str,
+    },
+    #[error(transparent)]
+    Avro(#[from] avro::AvroError),
+    #[error(transparent)]
+    Protobuf(#[from] protobuf::ProtoError),
+    #[error(transparent)]
+    Json(#[from] json_schema::Invalid),
+}
+
+impl SchemaError {
+    fn new(cause: impl Into<SchemaCause>) -> Self {
+        Self(cause.into())
+    }
+}
 
 /// The reason why a value does not match its schema. The message names the field, or the limit that the value exceeds.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ValueError(pub String);
+
+impl From<json::JsonError> for ValueError {
+    fn from(error: json::JsonError) -> Self {
+        Self(error.to_string())
+    }
+}
+
+impl From<tree_claim::TreeTooLarge> for ValueError {
+    fn from(error: tree_claim::TreeTooLarge) -> Self {
+        Self(error.to_string())
+    }
+}
 
 /// Which side of a compatibility check is the new schema. It affects only the wording of the results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

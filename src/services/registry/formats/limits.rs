@@ -1,6 +1,6 @@
 //! The limits on schemas and values. They count work instead of time, so that every broker reaches the same result.
 
-use crate::{Dependency, SchemaError};
+use crate::{Dependency, SchemaCause, SchemaError};
 
 /// The maximum size of a schema's text.
 pub const MAX_SCHEMA_BYTES: usize = 1 << 20;
@@ -30,9 +30,9 @@ pub(crate) fn check_size(text: &str, dependencies: &[Dependency]) -> Result<(), 
         ),
     ];
     match checks.iter().find(|(found, limit, _)| found > limit) {
-        Some((found, limit, unit)) => Err(SchemaError(format!(
-            "the schema has {found} {unit}, but the limit is {limit}"
-        ))),
+        Some(&(found, limit, unit)) => {
+            Err(SchemaError(SchemaCause::TooLarge { found, limit, unit }))
+        }
         None => Ok(()),
     }
 }

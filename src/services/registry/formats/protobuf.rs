@@ -15,6 +15,7 @@ mod codec;
 mod compatibility;
 mod decimal;
 mod deterministic;
+mod error;
 mod from_descriptor;
 mod from_json;
 mod options;
@@ -35,6 +36,7 @@ use base64::engine::general_purpose::STANDARD;
 
 use self::ast::{File, Message, join};
 use self::codec::Codec;
+pub(crate) use self::error::ProtoError;
 use self::printer::Style;
 use self::types::{ROOT_FILE, Types};
 use crate::limits::{MAX_DEPTH, MAX_SCHEMA_BYTES};
@@ -57,30 +59,32 @@ impl Schema {
         for Dependency { name, text } in dependencies {
             read(text)
                 .and_then(|file| types.add(name, Arc::new(file)))
-                .map_err(|cause| SchemaError(format!("reference {name:?}: {cause}")))?;
+                .map_err(|cause| {
+                    SchemaError::new(ProtoError::Reference(name.as_str().into(), Box::new(cause)))
+                })?;
         }
-        let file = Arc::new(read(text).map_err(SchemaError)?);
-        types.add(ROOT_FILE, file.clone()).map_err(SchemaError)?;
+        let file = Arc::new(read(text).map_err(SchemaError::new)?);
+        types
+            .add(ROOT_FILE, file.clone())
+            .map_err(SchemaError::new)?;
         let schema = Self {
             file,
             types,
             codec: OnceLock::new(),
         };
         if strictness != Strictness::Stored {
-            schema.check_new().map_err(SchemaError)?;
+            schema.check_new().map_err(SchemaError::new)?;
         }
         Ok(schema)
     }
 
-    fn check_new(&self) -> Result<(), String> {
+    fn check_new(&self) -> Result<(), ProtoError> {
         self.types.check(&self.file)?;
         // The registry stores the printed text, and must be able to parse it again.
         match self.canonical().len().max(self.normalized().len()) {
-            0 => Err("the schema is empty".to_owned()),
+            0 => Err(ProtoError::Empty),
             1..=MAX_SCHEMA_BYTES => Ok(()),
-            size => Err(format!(
-                "the formatted schema has {size} bytes, but the limit is {MAX_SCHEMA_BYTES}"
-            )),
+            size => Err(ProtoError::TooLarge(size)),
         }
     }
 
@@ -130,7 +134,7 @@ impl Schema {
     pub(crate) fn check_fields(&self) -> Result<(), SchemaError> {
         Codec::new(&self.types)
             .map(drop)
-            .map_err(|error| SchemaError(error.0))
+            .map_err(|error| SchemaError::new(ProtoError::NoCodec(Box::new(error))))
     }
 
     pub(crate) fn incompatibilities(
@@ -238,12 +242,16 @@ impl Schema {
     }
 }
 
-fn read(text: &str) -> Result<File, String> {
+fn read(text: &str) -> Result<File, ProtoError> {
     parser::parse(text).or_else(|error| match binary::from_base64(text.trim()) {
         Some(bytes) => from_descriptor::read(&bytes)
-            .and_then(|file| parser::parse(&printer::print(&file, &Types::default(), Style::Canonical)))
-            .map_err(|cause| {
-                format!("the schema is neither Protobuf text ({error}) nor a valid base64 file descriptor ({cause})")
+            .map_err(ProtoError::from)
+            .and_then(|file| {
+                parser::parse(&printer::print(&file, &Types::default(), Style::Canonical))
+            })
+            .map_err(|cause| ProtoError::NeitherForm {
+                text: Box::new(error),
+                descriptor: Box::new(cause),
             }),
         None => Err(error),
     })

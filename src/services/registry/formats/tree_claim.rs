@@ -14,6 +14,14 @@ const MIN_LIMIT_BYTES: usize = 16 << 20;
 
 static TURN: Mutex<()> = Mutex::new(());
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the decoded value needs more than {limit_mib} MiB of memory; use smaller records, or raise memory.budget.bytes"
+)]
+pub(crate) struct TreeTooLarge {
+    limit_mib: usize,
+}
+
 struct Claim {
     lease: Lease,
     turn: Option<MutexGuard<'static, ()>>,
@@ -47,24 +55,26 @@ pub fn take_has_waited() -> bool {
 
 /// Call this before a tree grows to `bytes`. It has no effect outside a `scope`, as while a schema is parsed, which has its own lease.
 #[inline]
-pub(crate) fn claim(bytes: usize) -> Result<(), String> {
+pub(crate) fn claim(bytes: usize) -> Result<(), TreeTooLarge> {
     match bytes > LARGE_BYTES && IS_IN_SCOPE.get() {
         true => claim_large(bytes),
         false => Ok(()),
     }
 }
 
-fn claim_large(bytes: usize) -> Result<(), String> {
+fn claim_large(bytes: usize) -> Result<(), TreeTooLarge> {
     CLAIM.with_borrow_mut(|claim| {
-        if claim.as_ref().is_some_and(|claim| bytes <= claim.lease.bytes()) {
+        if claim
+            .as_ref()
+            .is_some_and(|claim| bytes <= claim.lease.bytes())
+        {
             return Ok(());
         }
         let limit = budget().max_item_bytes().max(MIN_LIMIT_BYTES);
         if bytes > limit {
-            let mib = limit >> 20;
-            return Err(format!(
-                "the decoded value needs more than {mib} MiB of memory; use smaller records, or raise memory.budget.bytes"
-            ));
+            return Err(TreeTooLarge {
+                limit_mib: limit >> 20,
+            });
         }
         let Claim { lease, turn } = claim.get_or_insert_with(|| Claim {
             lease: budget().charge(Purpose::Schemas, 0),
@@ -100,6 +110,7 @@ mod tests {
             assert!(
                 claim(usize::MAX)
                     .unwrap_err()
+                    .to_string()
                     .contains("memory.budget.bytes")
             );
         });

@@ -97,8 +97,8 @@ impl Decoder {
 
     /// `schema` is the member of that name in a record from Connect's `JsonConverter`. The decoder reads the member `payload`.
     pub fn for_connect(schema: &str) -> Result<Self, ValueError> {
-        limits::check_size(schema, &[]).map_err(|error| ValueError(error.0))?;
-        let schema = Json::parse(schema).map_err(ValueError)?;
+        limits::check_size(schema, &[]).map_err(|error| ValueError(error.to_string()))?;
+        let schema = Json::parse(schema)?;
         Expansion::run(|expansion| connect::kind(&schema, expansion)).map(Self::for_json)
     }
 

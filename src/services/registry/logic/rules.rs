@@ -211,55 +211,69 @@ impl RuleSet {
     /// Checks that clients can read the rule set. `is_strict` also rejects likely mistakes (`validateRules`). `field` names the rule set in the error.
     pub fn check(&self, field: &str, is_strict: bool) -> Result<(), Error> {
         self.check_size(field)?;
-        check_set(&self.tree(), is_strict).map_err(|cause| invalid(field, &cause))
+        check_set(&self.tree(), is_strict).map_err(|cause| invalid(field, cause))
     }
 
     pub fn check_size(&self, field: &str) -> Result<(), Error> {
         match self.size_bytes() {
             0..=MAX_SETTINGS_BYTES => Ok(()),
-            _ => Err(invalid(
-                field,
-                &format!("its size exceeds the limit of {MAX_SETTINGS_BYTES} bytes"),
-            )),
+            _ => Err(invalid(field, RuleError::TooLarge)),
         }
     }
 }
 
-fn invalid(field: &str, cause: &str) -> Error {
+#[derive(Debug, thiserror::Error)]
+enum RuleError {
+    #[error("its size exceeds the limit of {MAX_SETTINGS_BYTES} bytes")]
+    TooLarge,
+    #[error("expected a JSON object")]
+    NotObject,
+    #[error("'{field:.60}' must be {expected}")]
+    InvalidField { field: String, expected: String },
+    #[error("unknown field '{0:.60}'; correct it, or set validateRules to false")]
+    UnknownField(String),
+    #[error("rule '{name:.60}' in {phase}: {cause}")]
+    InRule {
+        name: String,
+        phase: &'static str,
+        cause: Box<Self>,
+    },
+}
+
+fn invalid(field: &str, cause: RuleError) -> Error {
     Error::new(42210, format!("Invalid {field}: {cause}."))
 }
 
-fn require(condition: bool, field: &str, expected: &str) -> Result<(), String> {
+fn require(condition: bool, field: &str, expected: &str) -> Result<(), RuleError> {
     condition
         .then_some(())
-        .ok_or_else(|| format!("'{field:.60}' must be {expected}"))
+        .ok_or_else(|| RuleError::InvalidField {
+            field: field.to_owned(),
+            expected: expected.to_owned(),
+        })
 }
 
-fn require_one_of(field: &str, value: &Value, choices: &[&str]) -> Result<(), String> {
+fn require_one_of(field: &str, value: &Value, choices: &[&str]) -> Result<(), RuleError> {
     let is_known = value.as_str().is_some_and(|value| choices.contains(&value));
     require(is_known, field, &format!("one of {}", choices.join(", ")))
 }
 
 /// The fields that are not null.
-fn fields(object: &Value) -> Result<impl Iterator<Item = (&str, &Value)>, String> {
-    let fields = object.as_object().ok_or("expected a JSON object")?.iter();
+fn fields(object: &Value) -> Result<impl Iterator<Item = (&str, &Value)>, RuleError> {
+    let fields = object.as_object().ok_or(RuleError::NotObject)?.iter();
     Ok(fields
         .filter(|(_, value)| !value.is_null())
         .map(|(name, value)| (name.as_str(), value)))
 }
 
-fn unknown_field(name: &str) -> String {
-    format!("unknown field '{name:.60}'; correct it, or set validateRules to false")
-}
-
-fn check_set(tree: &Value, is_strict: bool) -> Result<(), String> {
+fn check_set(tree: &Value, is_strict: bool) -> Result<(), RuleError> {
     for (name, value) in fields(tree)? {
         match name {
             ENABLE_AT => {
                 require_one_of(name, value, &["ALL", "CLIENT", "GATEWAY", "SERVER", "NONE"])?
             }
             _ if PHASES.contains(&name) => require(value.is_array(), name, "a list of rules")?,
-            _ if is_strict => return Err(unknown_field(name)),
+            _ if is_strict => return Err(RuleError::UnknownField(name.to_owned())),
             _ => {}
         }
     }
@@ -269,13 +283,17 @@ fn check_set(tree: &Value, is_strict: bool) -> Result<(), String> {
             let name = text(rule, "name");
             check_rule(rule, phase, is_strict)
                 .and_then(|()| require(names.insert(name) || !is_strict, "name", "unique"))
-                .map_err(|cause| format!("rule '{name:.60}' in {phase}: {cause}"))?;
+                .map_err(|cause| RuleError::InRule {
+                    name: name.to_owned(),
+                    phase,
+                    cause: Box::new(cause),
+                })?;
         }
     }
     Ok(())
 }
 
-fn check_rule(rule: &Value, phase: &str, is_strict: bool) -> Result<(), String> {
+fn check_rule(rule: &Value, phase: &str, is_strict: bool) -> Result<(), RuleError> {
     for (name, value) in fields(rule)? {
         match name {
             "kind" => require_one_of(name, value, &["TRANSFORM", "CONDITION"])?,
@@ -299,7 +317,7 @@ fn check_rule(rule: &Value, phase: &str, is_strict: bool) -> Result<(), String> 
             )?,
             "disabled" => require(value.is_boolean(), name, "true or false")?,
             _ if RULE_FIELDS.contains(&name) => require(value.is_string(), name, "a string")?,
-            _ if is_strict => return Err(unknown_field(name)),
+            _ if is_strict => return Err(RuleError::UnknownField(name.to_owned())),
             _ => {}
         }
     }

@@ -14,7 +14,7 @@ use dohle_base::cold::CollectMap;
 use dohle_client::ClientError;
 use dohle_net::http_gate::{CONSOLE_READ, CONSOLE_WRITE};
 use dohle_net::http_routes::Routes;
-use dohle_registry_client::{Reference, StoredSchema, diff, encode, readable};
+use dohle_registry_client::{InvalidReference, Reference, StoredSchema, diff, encode, readable};
 use dohle_registry_formats::Format;
 use maud::{Markup, html};
 use serde::Deserialize;
@@ -328,7 +328,7 @@ fn reference_lines(schema: &StoredSchema) -> String {
 }
 
 /// The schema in a form's fields.
-fn submitted(form: &Parameters) -> Result<StoredSchema, String> {
+fn submitted(form: &Parameters) -> Result<StoredSchema, InvalidReference> {
     let lines = parameter(form, "references").lines().map(str::trim);
     let references = lines.filter(|line| !line.is_empty()).map(Reference::parse);
     Ok(StoredSchema {
@@ -350,13 +350,25 @@ fn problem_list(level: &str, problems: &[Problem]) -> Markup {
     }
 }
 
-fn find_problems(view: &View, subject: &str, form: &Parameters) -> Result<Vec<Problem>, String> {
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error(transparent)]
+    Reference(#[from] InvalidReference),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error(transparent)]
+    Registry(#[from] dohle_registry_logic::Error),
+}
+
+fn find_problems(
+    view: &View,
+    subject: &str,
+    form: &Parameters,
+) -> Result<Vec<Problem>, CheckError> {
     let schema = submitted(form)?;
-    let body = serde_json::to_vec(&schema).map_err(|error| error.to_string())?;
-    let response = view
-        .test_compatibility(&encode(subject), &body)
-        .map_err(|error| error.message)?;
-    let verdict: Verdict = serde_json::from_str(&response).map_err(|error| error.to_string())?;
+    let body = serde_json::to_vec(&schema)?;
+    let response = view.test_compatibility(&encode(subject), &body)?;
+    let verdict: Verdict = serde_json::from_str(&response)?;
     Ok(verdict.problems)
 }
 
@@ -373,7 +385,7 @@ fn check_page(
     let level = view.compatibility(subject);
     let body = html! {
         @match find_problems(view, subject, form) {
-            Err(error) => { p.problem { "The schema cannot be checked: " (visible(&error)) } }
+            Err(error) => { p.problem { "The schema cannot be checked: " (visible(&error.to_string())) } }
             Ok(found) => {
                 @if found.is_empty() {
                     p { (badge(Tone::Good, "compatible")) " The schema satisfies the level " (level) "." }

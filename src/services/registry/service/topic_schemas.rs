@@ -45,9 +45,8 @@ impl SchemaRegistry {
         node: &Arc<Node>,
         topic: &str,
         mut ids: Vec<i32>,
-    ) -> Result<Vec<i32>, String> {
-        let schemas = self.of_topic(node, topic.into(), Instant::now()).await;
-        let schemas = schemas.map_err(|error| error.to_string())?;
+    ) -> Result<Vec<i32>, Error> {
+        let schemas = self.of_topic(node, topic.into(), Instant::now()).await?;
         ids.retain(|id| !schemas.contains(SchemaId::Id(*id)));
         Ok(ids)
     }

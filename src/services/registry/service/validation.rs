@@ -22,8 +22,8 @@ use dohle_protocol::record::Record;
 use dohle_protocol::record_batch::{BatchError, ensure_crc};
 use dohle_protocol::record_summary::RecordSummary;
 use dohle_registry_formats::wire::{self, KEY_HEADER, SchemaId, VALUE_HEADER};
-use dohle_registry_formats::{Schema, tree_claim};
-use dohle_registry_logic::{SchemaCache, State, Version};
+use dohle_registry_formats::{Schema, ValueError, tree_claim};
+use dohle_registry_logic::{Error, SchemaCache, State, Version};
 
 const MAX_REPORTED_RECORDS: usize = 100;
 /// The maximum number of accepted ids that are cached while a batch is checked.
@@ -203,7 +203,7 @@ async fn check_batch(
             outcome = values.check(&record, &mut findings);
         }
         if let Err(cause) = outcome {
-            findings.records.push((index, cause));
+            findings.records.push((index, cause.to_string()));
             if findings.records.len() == MAX_REPORTED_RECORDS {
                 break;
             }
@@ -214,6 +214,23 @@ async fn check_batch(
         ensure_crc(&batch.records)?;
     }
     Ok(findings)
+}
+
+/// Each variant starts with the record's part: `key` or `value`.
+#[derive(Debug, thiserror::Error)]
+enum InvalidRecord {
+    #[error("the {0} has no schema id; use a schema registry serializer")]
+    NoId(&'static str),
+    #[error("the {part} has the schema {id}, which is not registered under {subject}")]
+    Unregistered {
+        part: &'static str,
+        id: String,
+        subject: String,
+    },
+    #[error("the schema of the {0} cannot be used: {1}")]
+    UnusableSchema(&'static str, Error),
+    #[error("the {0} does not match its schema: {1}")]
+    Mismatch(&'static str, ValueError),
 }
 
 /// Checks either the keys or the values of one batch.
@@ -248,7 +265,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    fn check(&mut self, record: &Record<'_>, findings: &mut Findings) -> Result<(), String> {
+    fn check(&mut self, record: &Record<'_>, findings: &mut Findings) -> Result<(), InvalidRecord> {
         let (part, data, header) = match self.is_key {
             true => ("key", record.key, KEY_HEADER),
             false => ("value", record.value, VALUE_HEADER),
@@ -263,9 +280,7 @@ impl<'a> Checker<'a> {
             }
         }
         let framed = wire::parse(data, id_header);
-        let framed = framed.ok_or_else(|| {
-            format!("the {part} has no schema id; use a schema registry serializer")
-        })?;
+        let framed = framed.ok_or(InvalidRecord::NoId(part))?;
         let validates_payloads = self.batch.options.validates_payloads;
         if !validates_payloads && self.last_accepted == Some(framed.id) {
             return Ok(());
@@ -280,7 +295,7 @@ impl<'a> Checker<'a> {
             let schema = validates_payloads.then(|| self.cache.get(self.state, &version));
             let schema = schema
                 .transpose()
-                .map_err(|error| format!("the schema of the {part} cannot be used: {error}"))?;
+                .map_err(|error| InvalidRecord::UnusableSchema(part, error))?;
             if self.accepted.len() == MAX_ACCEPTED_IDS {
                 self.accepted.clear();
             }
@@ -290,7 +305,7 @@ impl<'a> Checker<'a> {
         match known.map_or(self.accepted.last(), |at| self.accepted.get(at)) {
             Some((_, Some(schema))) => schema
                 .validate(framed.payload, framed.message_indexes)
-                .map_err(|error| format!("the {part} does not match its schema: {error}")),
+                .map_err(|error| InvalidRecord::Mismatch(part, error)),
             _ => Ok(()),
         }
     }
@@ -323,7 +338,7 @@ impl<'a> Checker<'a> {
         schema.is_ok_and(|schema| schema.has_record_name(name))
     }
 
-    fn unregistered(&self, id: SchemaId, part: &str) -> String {
+    fn unregistered(&self, id: SchemaId, part: &'static str) -> InvalidRecord {
         let id = match id {
             SchemaId::Id(id) => format!("id {id}"),
             SchemaId::Guid(guid) => format!("GUID {:032x}", u128::from_be_bytes(guid)),
@@ -335,6 +350,6 @@ impl<'a> Checker<'a> {
                 format!("{}- followed by its record name", self.batch.topic)
             }
         };
-        format!("the {part} has the schema {id}, which is not registered under {subject}")
+        InvalidRecord::Unregistered { part, id, subject }
     }
 }

@@ -182,7 +182,7 @@ fn take_over(config: &BrokerConfig, force: bool, yes: bool) -> Result<(), String
     let losses: Losses = serde_json::from_str(&losses)
         .map_err(|error| format!("{}: {error}", config.http_listen))?;
     describe_takeover(&losses);
-    losses.check(force)?;
+    losses.check(force).map_err(|error| error.to_string())?;
     if !yes && !is_confirmed("Type yes to take the bucket over:")? {
         return Err("nothing was changed: confirm with --yes".to_owned());
     }

@@ -48,13 +48,18 @@ impl BucketPlan {
             take_over,
             runtime: Some(runtime),
         };
-        plan.recovery = recovery?;
+        plan.recovery = recovery.map_err(|error| error.to_string())?;
         if let Some(recovery) = &plan.recovery {
-            match recovery.obstacle.as_deref() {
-                Some(obstacle) if take_over && !force => return Err(refusal(obstacle)),
+            match recovery.obstacle {
+                Some(obstacle) if take_over && !force => {
+                    return Err(refusal(&obstacle.to_string()));
+                }
                 _ => describe(recovery, take_over),
             }
-            recovery.losses.check(force)?;
+            recovery
+                .losses
+                .check(force)
+                .map_err(|error| error.to_string())?;
         }
         Ok(plan)
     }

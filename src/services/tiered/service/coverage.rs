@@ -12,6 +12,7 @@ use crate::grace::kept_since;
 use dohle_base::config::topic::resolve;
 use dohle_base::config::{BrokerConfig, TopicConfig};
 use dohle_base::types::{TimestampMs, TopicId};
+use dohle_controller::command::ApiError;
 use dohle_controller::deleted_topics::{Coverage, backup_period_ms};
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::topics::is_internal;
@@ -129,7 +130,7 @@ impl Unrecorded {
         &self,
         node: &Node,
         checked: Option<TimestampMs>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ApiError> {
         let (image, broker, times) = (
             node.metadata(),
             node.config(),
@@ -144,8 +145,7 @@ impl Unrecorded {
             !image.has_service_record::<Coverage>(id) && (is_recent || is_needed)
         });
         for (id, new) in self.changes((&broker, &image), checked, times) {
-            let changed = replace(node, &image, &id, new.as_ref()).await;
-            changed.map_err(|error| error.to_string())?;
+            replace(node, &image, &id, new.as_ref()).await?;
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use crate::kept::periods;
 use crate::store::Store;
 use crate::uploader::{self, Uploader};
 use dohle_base::types::{Offset, PartitionId, TimestampMs, TopicId};
+use dohle_controller::command::ApiError;
 use dohle_controller::deleted_topics::{Coverage, DeletedTopic, backup_period_ms};
 use dohle_controller::kept_topics::KeptTopic;
 use dohle_controller::records::services::OpaqueRecord;
@@ -138,12 +139,20 @@ pub(crate) async fn load_offsets(
     Ok((all, covered.len()))
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UpkeepError {
+    #[error(transparent)]
+    Controller(#[from] ApiError),
+    #[error(transparent)]
+    Store(#[from] TierError),
+}
+
 /// Notes the time of new deletions, and removes the records whose period has ended. The brokers then delete those topics' objects. A topic in `in_use` stays.
 pub(crate) async fn maintain(
     node: &Node,
     store: &Store,
     in_use: &BTreeSet<TopicId>,
-) -> Result<(), String> {
+) -> Result<(), UpkeepError> {
     let image = node.metadata();
     let kept: BTreeMap<_, _> = deleted_topics(node, &image).into_iter().collect();
     let ids: Vec<TopicId> = image.service_keys::<DeletedTopic>().collect();
@@ -159,25 +168,21 @@ pub(crate) async fn maintain(
         };
         if new.is_none() {
             let keys = list_all(store, &offsets_directory(&cluster_directory(&image), id)).await;
-            let deleted = store.delete(keys.map_err(|error| error.to_string())?).await;
-            deleted.map_err(|error| error.to_string())?;
+            store.delete(keys?).await?;
             dohle_base::info!(topic_id = %id, "the grace period of a deleted topic has ended");
         }
-        replace(node, &image, &id, new.as_ref())
-            .await
-            .map_err(|error| error.to_string())?;
+        replace(node, &image, &id, new.as_ref()).await?;
     }
     let since = kept_since(node);
     let trims = image.service_records::<LastTrim>();
     let ended = trims.filter(|(_, trim)| since.is_none_or(|since| trim.time <= since));
     for (key, _) in Vec::from_iter(ended) {
-        let removed = replace::<LastTrim>(node, &image, &key, None).await;
-        removed.map_err(|error| error.to_string())?;
+        replace::<LastTrim>(node, &image, &key, None).await?;
     }
     remove_orphans::<StaleBackup>(node, &image).await?;
     remove_orphans::<UnsavedTrim>(node, &image).await?;
     remove_orphans::<Coverage>(node, &image).await?;
-    remove_orphans::<Purged>(node, &image).await
+    Ok(remove_orphans::<Purged>(node, &image).await?)
 }
 
 /// Lets the records that only the tier has expire, so that they get their grace period when the tier is discarded. The local log begins at `start`.
@@ -203,15 +208,14 @@ pub(crate) async fn before_retirement(uploader: &Uploader, start: Offset) -> Res
 pub(crate) async fn remove_orphans<R: OpaqueRecord<Key = TopicId> + Send + Sync>(
     node: &Node,
     image: &MetadataImage,
-) -> Result<(), String> {
+) -> Result<(), ApiError> {
     // A restore writes the lineage before it creates the topic.
     let is_coming = |id: &TopicId| Restore::of(image, *id).is_some_and(|own| !own.has_ended());
     let is_gone =
         |id: &TopicId| may_purge(image, *id) && !KeptTopic::exists(image, *id) && !is_coming(id);
     let orphans: Vec<TopicId> = image.service_keys::<R>().filter(is_gone).collect();
     for id in orphans {
-        let removed = replace::<R>(node, image, &id, None).await;
-        removed.map_err(|error| error.to_string())?;
+        replace::<R>(node, image, &id, None).await?;
     }
     Ok(())
 }

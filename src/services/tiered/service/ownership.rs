@@ -2,6 +2,7 @@
 //!
 //! `http` serves `dohle bucket`, and `offline` supports the commands that work on a stopped node.
 
+mod error;
 pub(crate) mod http;
 mod losses;
 mod lost_directory;
@@ -20,6 +21,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+pub use self::error::OwnershipError;
 pub use self::http::{BucketState, BucketStatus};
 pub use self::losses::Losses;
 use crate::location;

@@ -1,5 +1,6 @@
 //! The bucket as a restore uses it: finds the backups, and plans the restore. `transfer` downloads and copies the records.
 
+mod error;
 mod planning;
 mod retries;
 pub(crate) mod staging;
@@ -13,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use arc_swap::ArcSwap;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
+pub use self::error::ArchiveError;
 use self::planning::{MAX_SCANS, Planner};
 pub use self::status::{Phase, Report, Status};
 pub use self::transfer::{Copies, Original};
@@ -166,7 +168,7 @@ fn truncation_notes(
     catalog: &Catalog,
     topics: &[SavedTopic],
     since: Option<TimestampMs>,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, ArchiveError> {
     let (mut notes, mut has_selected) = (Vec::new(), false);
     for topic in topics {
         for index in (0..).take(topic.partitions.len()) {
@@ -191,7 +193,7 @@ fn truncation_notes(
         }
     }
     match since.is_some() && !has_selected {
-        true => Err("--before-truncation: the backup has no records that these topics have lost since that time; use --dry-run instead of this flag to list the truncations".to_owned()),
+        true => Err(ArchiveError::NoTruncation),
         false => Ok(notes),
     }
 }
@@ -231,14 +233,11 @@ pub struct Archive {
 }
 
 impl Archive {
-    pub fn open(config: &BrokerConfig) -> Result<Self, String> {
-        let bucket = Bucket::open(config).map_err(|error| error.to_string())?;
-        let bucket = bucket.ok_or("no object store is configured; set remote.log.storage.system.enable=true and remote.log.storage.url")?;
+    pub fn open(config: &BrokerConfig) -> Result<Self, ArchiveError> {
+        let bucket = Bucket::open(config)?.ok_or(ArchiveError::NoStore)?;
         // Check this first, because the first request to the store would create the directory.
         if let Some(root) = crate::location::missing_directory(&bucket) {
-            return Err(format!(
-                "the directory {root} does not exist; check remote.log.storage.url"
-            ));
+            return Err(ArchiveError::MissingDirectory(root.to_string()));
         }
         let status = Status::default();
         let bucket = bucket.with_retries(status.retries.clone());
@@ -269,27 +268,26 @@ impl Archive {
     }
 
     /// The directories of the clusters that have a backup.
-    async fn clusters(&self) -> Result<Vec<String>, String> {
+    async fn clusters(&self) -> Result<Vec<String>, ArchiveError> {
         let (bucket, mut clusters) = (&self.store.bucket, Vec::new());
-        let listing = bucket.list("").await.map_err(|error| error.to_string())?;
+        let listing = bucket.list("").await?;
         self.status.retries.has_responded.store(true, Relaxed);
         for directory in listing.directories {
             let metadata = metadata::directory(&directory);
             let keys = self.store.list(&metadata, &metadata, 1).await;
-            if !keys.map_err(|error| error.to_string())?.is_empty() {
+            if !keys?.is_empty() {
                 clusters.push(directory);
             }
         }
         Ok(clusters)
     }
 
-    pub async fn heartbeat(&self, cluster: &str) -> Result<Option<Heartbeat>, String> {
-        let loaded = Heartbeat::load(&*self.store, cluster).await;
-        loaded.map_err(|error| error.to_string())
+    pub async fn heartbeat(&self, cluster: &str) -> Result<Option<Heartbeat>, ArchiveError> {
+        Ok(Heartbeat::load(&*self.store, cluster).await?)
     }
 
     /// Fails if a cluster that uses the plan's tiered segments may be running: the original cluster, or one from an earlier takeover.
-    pub async fn check_stopped(&self, plan: &RestorePlan) -> Result<(), String> {
+    pub async fn check_stopped(&self, plan: &RestorePlan) -> Result<(), ArchiveError> {
         let partitions = plan.topics.iter().flat_map(|topic| &topic.partitions);
         let tiers: BTreeSet<&String> = partitions
             .filter_map(|partition| partition.tier.as_ref())
@@ -300,32 +298,32 @@ impl Archive {
             let heartbeat = match self.heartbeat(&cluster).await? {
                 Some(heartbeat) if now < heartbeat.expiry() => heartbeat,
                 None if is_original => {
-                    return Err(format!(
-                        "cluster {name} may still be running: its heartbeat is missing or damaged"
-                    ));
+                    return Err(ArchiveError::NoHeartbeat {
+                        cluster: name.to_owned(),
+                    });
                 }
                 _ => continue,
             };
             if !is_original {
                 let loaded = metadata::load(&*self.store, &cluster).await;
-                let topics = loaded.map_err(|error| error.to_string())?.saved.topics;
+                let topics = loaded?.saved.topics;
                 let partitions = topics.iter().flat_map(|topic| &topic.partitions);
                 let mut used = partitions.filter_map(|partition| partition.tier.as_ref());
                 if !used.any(|tier| tiers.contains(tier)) {
                     continue;
                 }
             }
-            return Err(format!(
-                "cluster {name} may still be running: its last heartbeat was {} ago. Without another heartbeat, it counts as stopped in {}",
-                age(heartbeat.time, now),
-                age(now, heartbeat.expiry())
-            ));
+            return Err(ArchiveError::RecentHeartbeat {
+                cluster: name.to_owned(),
+                age: age(heartbeat.time, now),
+                remaining: age(now, heartbeat.expiry()),
+            });
         }
         Ok(())
     }
 
     /// `wanted` is a cluster id, or the name of the directory of a cluster or of a saved backup.
-    pub async fn find_cluster(&self, wanted: Option<&str>) -> Result<String, String> {
+    pub async fn find_cluster(&self, wanted: Option<&str>) -> Result<String, ArchiveError> {
         self.find_cluster_among(wanted, &|_| true, true).await
     }
 
@@ -335,8 +333,8 @@ impl Archive {
         wanted: Option<&str>,
         is_visible: &(dyn Fn(&str) -> bool + Sync),
         names_topics: bool,
-    ) -> Result<String, String> {
-        let (bucket, mut clusters) = (&self.store.bucket, self.clusters().await?);
+    ) -> Result<String, ArchiveError> {
+        let (bucket, mut clusters) = (self.store.bucket.to_string(), self.clusters().await?);
         clusters.retain(|directory| is_visible(directory));
         if let Some(name) = wanted.filter(|name| saved::era_of(name).is_some() && is_visible(name))
         {
@@ -348,16 +346,12 @@ impl Archive {
             wanted.is_none_or(|wanted| [name, id].contains(&wanted.trim_end_matches('/')))
         };
         let matching: Vec<&String> = clusters.iter().filter(matches).collect();
-        let mut message = match matching.as_slice() {
+        match matching.as_slice() {
             [only] => return Ok((*only).clone()),
-            _ if clusters.is_empty() => {
-                return Err(format!(
-                    "{bucket} contains no backup; check remote.log.storage.url"
-                ));
-            }
-            [] => format!("{bucket} has no backup of that cluster; choose one with --cluster:"),
-            _ => format!("{bucket} has backups of several clusters; choose one with --cluster:"),
-        };
+            _ if clusters.is_empty() => return Err(ArchiveError::NoBackup { bucket }),
+            _ => {}
+        }
+        let mut choices = Vec::new();
         for cluster in &clusters {
             let heartbeat = match self.heartbeat(cluster).await? {
                 Some(last) => {
@@ -367,21 +361,28 @@ impl Archive {
                 None => "no heartbeat".to_owned(),
             };
             let name = cluster.trim_end_matches('/');
-            message += &format!("\n  {name}: {heartbeat}");
+            let mut choice = format!("{name}: {heartbeat}");
             if names_topics {
                 let loaded = metadata::load(&*self.store, cluster).await;
                 let content = loaded.map_or_else(
                     |error| error.to_string(),
                     |candidate| topic_names(&candidate.saved),
                 );
-                message += &format!("; {content}");
+                choice += &format!("; {content}");
             }
+            choices.push(choice);
         }
-        Err(message)
+        Err(match matching.is_empty() {
+            true => ArchiveError::UnknownCluster { bucket, choices },
+            false => ArchiveError::SeveralClusters { bucket, choices },
+        })
     }
 
     /// A running cluster may delete a generation between the listing and the download.
-    pub(crate) async fn load_metadata(&self, cluster: &str) -> Result<LoadedMetadata, String> {
+    pub(crate) async fn load_metadata(
+        &self,
+        cluster: &str,
+    ) -> Result<LoadedMetadata, ArchiveError> {
         let mut loaded = metadata::load(&*self.store, cluster).await;
         for _ in 1..MAX_SCANS {
             let error = loaded
@@ -392,11 +393,11 @@ impl Archive {
             }
             loaded = metadata::load(&*self.store, cluster).await;
         }
-        loaded.map_err(|error| error.to_string())
+        Ok(loaded?)
     }
 
-    /// Names the newest saved backup of `cluster` that has `topic`. Empty if there is none.
-    async fn saved_backup_hint(&self, cluster: &str, topic: &str) -> String {
+    /// Names the newest saved backup of `cluster` that has `topic`.
+    async fn saved_backup_with(&self, cluster: &str, topic: &str) -> Option<String> {
         for directory in saved::find(&*self.store, cluster).await.unwrap_or_default() {
             let loaded = metadata::load(&*self.store, &directory).await;
             if loaded.is_ok_and(|candidate| {
@@ -406,13 +407,10 @@ impl Archive {
                     .iter()
                     .any(|saved_topic| saved_topic.name == topic)
             }) {
-                let name = directory.trim_end_matches('/');
-                return format!(
-                    "\nthe bucket's previous owner had that topic; restore it with --cluster {name}"
-                );
+                return Some(directory.trim_end_matches('/').to_owned());
             }
         }
-        String::new()
+        None
     }
 
     /// Checks that all of dohle's objects exist, but downloads no records. `cluster` is the cluster's directory. The plan is consistent with
@@ -422,7 +420,7 @@ impl Archive {
         cluster: String,
         scope: Scope<'_>,
         progress: &Progress,
-    ) -> Result<RestorePlan, String> {
+    ) -> Result<RestorePlan, ArchiveError> {
         let topics = scope.topics;
         let metadata = match progress.start.as_ref().map(|start| start.metadata.clone()) {
             Some((time, saved)) => LoadedMetadata {
@@ -443,25 +441,24 @@ impl Archive {
                 .iter()
                 .filter_map(DeletedTopic::from_record);
             if deleted.any(|(_, topic)| topic.definition.name == *name) {
-                return Err(format!(
-                    "topic {name} was deleted; a running cluster can restore it with `dohle topics restore {name} --cluster {}`",
-                    cluster.trim_end_matches('/')
-                ));
+                return Err(ArchiveError::DeletedTopic {
+                    cluster: cluster.trim_end_matches('/').to_owned(),
+                    topic: name.clone(),
+                });
             }
-            return Err(format!(
-                "the backup of {cluster} has no topic {name}; it has {}{}",
-                topic_names(&metadata.saved),
-                self.saved_backup_hint(&cluster, name).await
-            ));
+            return Err(ArchiveError::UnknownTopic {
+                topic: name.clone(),
+                found: topic_names(&metadata.saved),
+                saved_in: self.saved_backup_with(&cluster, name).await,
+                cluster,
+            });
         }
         selected.retain(|topic| {
             topics.is_empty() || topics.contains(&topic.name) || topic.name == CONSUMER_OFFSETS
         });
         selected.cold_sort_by_key(|topic| topic.name == CONSUMER_OFFSETS);
-        let planner = Planner::open(&self.store, &cluster, scope).await;
-        let planner = planner.map_err(|error| error.to_string())?;
-        let catalog = planner.catalog(&self.store, None).await;
-        let catalog = catalog.map_err(|error| error.to_string())?;
+        let planner = Planner::open(&self.store, &cluster, scope).await?;
+        let catalog = planner.catalog(&self.store, None).await?;
         let warnings = catalog.warnings.clone();
         let truncations = truncation_notes(&catalog, &selected, scope.before_truncation)?;
         let plans = self.plan_topics(&planner, selected, progress).await?;
@@ -483,7 +480,7 @@ impl Archive {
         planner: &Planner,
         topics: Vec<SavedTopic>,
         progress: &Progress,
-    ) -> Result<Vec<TopicPlan>, String> {
+    ) -> Result<Vec<TopicPlan>, ArchiveError> {
         let mut loads = Vec::new();
         for topic in &topics {
             for (saved, index) in topic.partitions.iter().zip(0..) {
@@ -491,12 +488,15 @@ impl Archive {
                 loads.push(async move {
                     let plan = match progress.logs.get(&key) {
                         Some(log) => Ok(log.plan.clone()),
-                        None => Box::pin(planner.plan(&self.store, key, saved.tier.as_ref(), None)).await,
+                        None => {
+                            Box::pin(planner.plan(&self.store, key, saved.tier.as_ref(), None))
+                                .await
+                        }
                     };
                     self.status.on_partition();
                     plan.map_err(|error| match error.is_loss() {
-                        true => format!("topic {}: {error}. Recover the object, restore the other topics with --topic, or add --skip-missing to restore the remaining records", topic.name),
-                        false => format!("topic {}: {error}", topic.name),
+                        true => ArchiveError::IncompleteTopic(topic.name.clone(), error),
+                        false => ArchiveError::UnreadableTopic(topic.name.clone(), error),
                     })
                 });
             }

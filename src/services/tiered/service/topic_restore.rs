@@ -3,16 +3,18 @@
 pub mod api;
 mod backup_plan;
 pub(crate) mod brokers;
+mod error;
 mod files;
-mod form_terms;
 mod groups;
 pub(crate) mod loader;
+mod obstacle;
 pub(crate) mod pages;
 mod preview;
 mod replacement;
 pub(crate) mod requests;
 mod sources;
 mod tasks;
+mod terms;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -26,8 +28,10 @@ use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
+use self::error::RestoreError;
 pub(crate) use self::sources::overrides;
 use crate::coverage::{MAX_SKEW_MS, Unrecorded};
+use crate::grace::UpkeepError;
 use crate::kept::periods;
 use crate::limiter::Limiter;
 use crate::restore::staging::BackupReader;
@@ -66,9 +70,12 @@ const ERROR_LIFETIME: Duration = Duration::from_secs(30);
 const MAX_ENDED: usize = 32;
 const UNCHECKED_MS: i64 = 60_000;
 
+/// The registry's error, whose type this crate does not know.
+type LookupError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Returns the schema ids that the registry lacks for a topic.
 pub type MissingSchemas = Box<
-    dyn Fn(Arc<Node>, String, Vec<i32>) -> BoxFuture<'static, Result<Vec<i32>, String>>
+    dyn Fn(Arc<Node>, String, Vec<i32>) -> BoxFuture<'static, Result<Vec<i32>, LookupError>>
         + Send
         + Sync,
 >;
@@ -241,12 +248,7 @@ impl IdleWait {
 
 impl Restorer {
     fn store(&self) -> Result<&Arc<Store>, TierError> {
-        let message = || {
-            format!(
-                "broker {} has no object store; set remote.log.storage.url on all brokers",
-                self.node.id
-            )
-        };
+        let message = || RestoreError::NoStore(self.node.id).to_string();
         self.store
             .as_ref()
             .ok_or_else(|| TierError::new(ErrorKind::Local, message()))
@@ -408,7 +410,11 @@ impl Restorer {
                 if covered.is_ok() {
                     checked = TimestampMs(now.0 - MAX_SKEW_MS);
                 }
-                if let Err(error) = self.remove_obsolete(&image).await.and(covered) {
+                if let Err(error) = self
+                    .remove_obsolete(&image)
+                    .await
+                    .and(covered.map_err(UpkeepError::from))
+                {
                     dohle_base::debug!(%error, "failed to update the state of restores or grace periods; retrying");
                 }
             } else {
@@ -438,42 +444,35 @@ impl Restorer {
         }
     }
 
-    async fn remove_obsolete(&self, image: &MetadataImage) -> Result<(), String> {
+    async fn remove_obsolete(&self, image: &MetadataImage) -> Result<(), UpkeepError> {
         let node = &self.node;
         for id in wrongly_closed(image) {
-            replace::<ClosedTopic>(node, image, &id, None)
-                .await
-                .map_err(|error| error.to_string())?;
+            replace::<ClosedTopic>(node, image, &id, None).await?;
         }
         let all = image.service_records::<Restore>();
         let (mut ended, active): (Vec<_>, Vec<_>) = all.partition(|(_, restore)| restore.is_clean);
         let in_use = kept::in_use(image);
         let kept = periods::maintain(node, &in_use).await;
-        let mut maintained = kept.map_err(|error| error.to_string());
+        let mut maintained = kept.map_err(UpkeepError::from);
         if let Some(store) = &self.store {
             maintained = maintained.and(grace::maintain(node, store, &in_use).await);
         }
-        maintained = maintained.and(grace::remove_orphans::<Lineage>(node, image).await);
+        let removed = grace::remove_orphans::<Lineage>(node, image).await;
+        maintained = maintained.and(removed.map_err(UpkeepError::from));
         let is_active = |id: TopicId| active.iter().any(|(own, _)| *own == id);
         let parts: Vec<_> = image
             .service_keys::<Part>()
             .filter(|key| !is_active(key.0))
             .collect();
         for key in parts {
-            replace::<Part>(node, image, &key, None)
-                .await
-                .map_err(|error| error.to_string())?;
+            replace::<Part>(node, image, &key, None).await?;
         }
         ended.sort_by_key(|(_, restore)| std::cmp::Reverse(restore.time));
         for (rank, (id, restore)) in ended.into_iter().enumerate() {
             if rank >= MAX_ENDED || node.now().0 - restore.time.0 > STATUS_LIFETIME_MS {
                 // An upload may have completed after the first cleanup.
-                self.delete_staged(id, &restore)
-                    .await
-                    .map_err(|error| error.to_string())?;
-                replace::<Restore>(node, image, &id, None)
-                    .await
-                    .map_err(|error| error.to_string())?;
+                self.delete_staged(id, &restore).await?;
+                replace::<Restore>(node, image, &id, None).await?;
             }
         }
         maintained

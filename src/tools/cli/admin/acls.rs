@@ -258,9 +258,14 @@ mod tests {
             parse_operation("Alter-Configs"),
             Ok(Operation::AlterConfigs)
         );
-        assert!(parse_operation("reed").unwrap_err().contains("read, write"));
+        assert!(
+            parse_operation("reed")
+                .unwrap_err()
+                .to_string()
+                .contains("read, write")
+        );
         assert!("User:a".parse::<Principal>().is_ok());
         let error = "alice".parse::<Principal>().unwrap_err();
-        assert_eq!(error, "expected User:alice");
+        assert_eq!(error.to_string(), "expected User:alice");
     }
 }

@@ -81,7 +81,7 @@ impl FromStr for Quota {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, value) = text.split_once('=').ok_or("expected QUOTA=VALUE")?;
-        let name = parse_quota_name(name)?;
+        let name = parse_quota_name(name).map_err(|error| error.to_string())?;
         if let Some(value) = with_binary_unit(value) {
             return Ok(Self { name, value });
         }

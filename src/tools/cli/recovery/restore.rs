@@ -148,7 +148,7 @@ pub(crate) fn run(config: &BrokerConfig, args: &RestoreArgs) -> Result<(), Strin
         }
         check_target(config)?;
     }
-    let archive = Archive::open(config)?;
+    let archive = Archive::open(config).map_err(|error| error.to_string())?;
     // The archive's connections may depend on this runtime, so keep the runtime until the restore has finished.
     let runtime = dohle_node::build(1).map_err(|error| error.to_string())?;
     let request = Request {

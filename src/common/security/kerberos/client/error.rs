@@ -1,11 +1,15 @@
 //! The reasons why a client cannot get or use a Kerberos ticket. KDC errors carry their names from RFC 4120 section 7.5.9.
 
-use crate::kerberos::Cause;
+use crate::kerberos::{Cause, KeytabError};
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("{0}")]
-    InvalidFile(&'static str),
+    #[error(transparent)]
+    Keytab(#[from] KeytabError),
+    #[error("not a Kerberos ticket cache; run kinit")]
+    NotTicketCache,
+    #[error("the ticket cache is truncated or damaged; run kinit")]
+    DamagedTicketCache,
     #[error("the file has no credentials for {wanted}; its principals are: {found}")]
     PrincipalNotFound { wanted: String, found: String },
     #[error("the keytab has no AES key for the principal, only {0}; export it again with AES keys")]

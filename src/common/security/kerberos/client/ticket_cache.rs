@@ -8,11 +8,9 @@ use crate::kerberos::messages::Name;
 /// Returns the cache's principal, and the tickets that have AES session keys.
 pub(super) fn parse(bytes: &[u8]) -> Result<(Name, Vec<Ticket>), Error> {
     let [5, version @ (3 | 4), content @ ..] = bytes else {
-        return Err(Error::InvalidFile("not a Kerberos ticket cache; run kinit"));
+        return Err(Error::NotTicketCache);
     };
-    read(Reader(content), *version).ok_or(Error::InvalidFile(
-        "the ticket cache is truncated or damaged; run kinit",
-    ))
+    read(Reader(content), *version).ok_or(Error::DamagedTicketCache)
 }
 
 fn read(mut file: Reader<'_>, version: u8) -> Option<(Name, Vec<Ticket>)> {

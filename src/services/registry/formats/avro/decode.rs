@@ -78,7 +78,7 @@ impl<'s, 'a> Decoder<'s, 'a> {
             Token::Bytes(bytes) => return self.binary(id, bytes),
             Token::String(bytes) => return self.string(bytes),
             Token::Branch(_, branch) => return self.value(branch, depth),
-            _ if depth >= MAX_DEPTH => return Err(json::too_deep().into()),
+            _ if depth >= MAX_DEPTH => return Err(json::TooDeep.to_string().into()),
             Token::Array(items) => return self.collection(items, false, depth + 1),
             Token::Map(values) => return self.collection(values, true, depth + 1),
             Token::Record(fields) => return self.record(fields, depth + 1),

@@ -14,7 +14,7 @@ use crate::limits::{MAX_DECODED_BYTES, MAX_DEPTH, MAX_STEPS};
 
 pub(super) fn encode(schema: &Schema, json: &str) -> Result<Vec<u8>, ValueError> {
     // Allow two JSON levels per level of the value, because each may be wrapped in an object that names its union branch.
-    let value = &Json::parse_nested(json, 2 * MAX_DEPTH).map_err(ValueError)?;
+    let value = &Json::parse_nested(json, 2 * MAX_DEPTH)?;
     let mut encoder = Encoder {
         schema,
         out: Writer::default(),
@@ -63,7 +63,7 @@ impl Encoder<'_> {
         self.check_limits()?;
         match (&self.schema.get(id).shape, &value.kind) {
             (Shape::Array(_) | Shape::Map(_) | Shape::Record { .. }, _) if depth >= MAX_DEPTH => {
-                Err(json::too_deep().into())
+                Err(json::TooDeep.to_string().into())
             }
             (Shape::Union(branches), _) => self.union(id, branches, value, depth),
             (Shape::Record { fields, .. }, Kind::Object(members)) => {

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::error::{AvroError, Cause, MAX_NAME_BYTES};
 use super::{
     Field, Logical, Name, Named, Properties, Schema, Shape, Type, TypeId, print, simple_name,
 };
-use crate::json::{self, Json, Kind, excerpt, quote};
+use crate::json::{self, Json, Kind, quote};
 use crate::limits::{MAX_DEPTH, MAX_STEPS};
 use crate::{Dependency, Strictness};
 
@@ -25,26 +26,24 @@ const FIELD_ATTRIBUTES: [&str; 6] = ["aliases", "default", "doc", "name", "order
 /// One level of nested records takes up to four JSON levels: the record's object, its array of fields, the field, and a union.
 const MAX_JSON_DEPTH: usize = 4 * MAX_DEPTH;
 const MAX_LAYOUT_JSON_DEPTH: usize = 127;
-/// Every full name repeats its namespace, so the memory of a schema grows with the length of its names.
-const MAX_NAME_BYTES: usize = 1024;
 
 /// The byte offset and the cause of an error.
-type Invalid = (usize, String);
+type Invalid = (usize, Box<Cause>);
 
-fn invalid<T>(json: &Json, cause: impl Into<String>) -> Result<T, Invalid> {
-    Err((json.offset, cause.into()))
+fn invalid<T>(json: &Json, cause: Cause) -> Result<T, Invalid> {
+    Err((json.offset, Box::new(cause)))
 }
 
 pub(super) fn parse(
     text: &str,
     dependencies: &[Dependency],
     strictness: Strictness,
-) -> Result<Schema, String> {
+) -> Result<Schema, AvroError> {
     let mut parser = Parser::new();
     for Dependency { name, text } in dependencies {
         let id = parser
             .document(text)
-            .map_err(|error| format!("reference {name}: {error}"))?;
+            .map_err(|error| AvroError::Reference(name.clone(), Box::new(error)))?;
         parser.schema.referenced.insert(id);
     }
     parser.strictness = strictness;
@@ -55,7 +54,7 @@ pub(super) fn parse(
         if print::depth(&parser.schema) > MAX_DEPTH
             || Json::parse_nested(&canonical, MAX_JSON_DEPTH).is_err()
         {
-            return Err(json::too_deep());
+            return Err(AvroError::CanonicalText(json::TooDeep));
         }
     }
     Ok(parser.schema)
@@ -101,7 +100,7 @@ impl Parser {
         }
     }
 
-    fn document(&mut self, text: &str) -> Result<TypeId, String> {
+    fn document(&mut self, text: &str) -> Result<TypeId, AvroError> {
         let text = json::blank_comments(text.strip_prefix('\u{feff}').unwrap_or(text));
         // Some registries store a primitive type without quotes.
         let is_unquoted =
@@ -115,21 +114,16 @@ impl Parser {
         self.first_own_type = self.schema.types.len();
         let root = self.any_type(&json, "", 0);
         root.and_then(|root| self.check_document().map(|()| root))
-            .map_err(|(offset, cause)| {
-                format!("{} {}", excerpt(&cause, 500), json::position(&text, offset))
+            .map_err(|(offset, cause)| AvroError::Invalid {
+                cause,
+                position: json::position(&text, offset),
             })
     }
 
     /// The checks that need every type of the document to be defined.
     fn check_document(&mut self) -> Result<(), Invalid> {
         if let Some((name, offset)) = self.undefined.iter().min_by_key(|(_, offset)| **offset) {
-            return Err((
-                *offset,
-                format!(
-                    "undefined type {} (define it, or add a reference)",
-                    quote(&name.0)
-                ),
-            ));
+            return Err((*offset, Box::new(Cause::UndefinedType(name.0.clone()))));
         }
         for (id, offset) in std::mem::take(&mut self.unions) {
             let Shape::Union(branches) = &self.schema.get(id).shape else {
@@ -138,7 +132,7 @@ impl Parser {
             let mut names = branches.iter().map(|id| self.schema.get(*id).branch_name());
             let mut seen = BTreeSet::new();
             if let Some(name) = names.find(|name| !seen.insert(*name)) {
-                return Err((offset, format!("duplicate type {name} in the union")));
+                return Err((offset, Box::new(Cause::DuplicateBranch(name.to_owned()))));
             }
         }
         if self.strictness == Strictness::New {
@@ -165,18 +159,15 @@ impl Parser {
                     continue;
                 }
                 let cause = if check.steps > MAX_STEPS {
-                    format!("checking it exceeds the limit of {MAX_STEPS} steps")
+                    Cause::CostlyDefault(field.name.clone())
                 } else {
-                    format!(
-                        "{} does not match the type {}",
-                        excerpt(&default.compact(), 60),
-                        self.schema.describe(field.type_id)
-                    )
+                    Cause::WrongDefault {
+                        field: field.name.clone(),
+                        default: default.compact(),
+                        expected: self.schema.describe(field.type_id),
+                    }
                 };
-                return invalid(
-                    default,
-                    format!("invalid default for field {}: {cause}", field.name),
-                );
+                return invalid(default, cause);
             }
         }
         Ok(())
@@ -204,13 +195,13 @@ impl Parser {
                 return self.any_type(required(json, "type")?, namespace, depth);
             }
             Kind::Object(_) => required_text(json, "type")?,
-            _ => return invalid(json, "expected a type name, an object or a union"),
+            _ => return invalid(json, Cause::NoType),
         };
         let is_container = matches!(keyword, "record" | "error" | "array" | "map");
         if is_container && depth >= MAX_DEPTH && !is_layout {
-            return invalid(json, json::too_deep());
+            return invalid(json, Cause::TooDeep);
         }
-        let mut child = |name: &str| self.any_type(required(json, name)?, namespace, depth + 1);
+        let mut child = |name| self.any_type(required(json, name)?, namespace, depth + 1);
         let shape = match keyword {
             "array" => Shape::Array(child("items")?),
             "map" => Shape::Map(child("values")?),
@@ -254,7 +245,10 @@ impl Parser {
         }
         if self.schema.is_layout {
             let id = self.names.get(&Name(simple_name(text).to_owned()));
-            return id.map_or_else(|| invalid(json, "undefined type"), |id| Ok(*id));
+            return id.map_or_else(
+                || invalid(json, Cause::UndefinedType(text.to_owned())),
+                |id| Ok(*id),
+            );
         }
         let name = bounded_name(json, text, namespace)?;
         // A simple name also finds a type in the null namespace.
@@ -282,7 +276,7 @@ impl Parser {
         let mut ids = Vec::new();
         for branch in branches {
             if branch.as_array().is_some() && !self.schema.is_layout {
-                return invalid(branch, "a union cannot directly contain another union");
+                return invalid(branch, Cause::NestedUnion);
             }
             ids.push(self.any_type(branch, namespace, depth)?);
         }
@@ -350,7 +344,7 @@ impl Parser {
         if is_same || self.strictness == Strictness::Stored {
             return Ok(());
         }
-        invalid(json, format!("the type {} is defined twice", name.0))
+        invalid(json, Cause::Redefinition(name.0.clone()))
     }
 
     fn naming(&self, json: &Json, namespace: &str) -> Result<Box<Named>, Invalid> {
@@ -363,13 +357,7 @@ impl Parser {
             self.check_name(json.nearest("/name"), part)?;
         }
         if Shape::primitive(&name.0).is_some() {
-            return invalid(
-                json,
-                format!(
-                    "a named type cannot have the name of the primitive type {}",
-                    name.0
-                ),
-            );
+            return invalid(json, Cause::PrimitiveName(name.0));
         }
         let (mut aliases, mut seen) = (Vec::new(), BTreeSet::new());
         for alias in alias_texts(json)? {
@@ -392,24 +380,18 @@ impl Parser {
         if is_valid || self.strictness != Strictness::New {
             return check_length(json, name);
         }
-        invalid(
-            json,
-            format!(
-                "invalid name {} (use letters, digits and underscores, and no leading digit)",
-                quote(&excerpt(name, 60))
-            ),
-        )
+        invalid(json, Cause::InvalidName(name.to_owned()))
     }
 
     fn enumeration(&self, json: &Json) -> Result<Shape, Invalid> {
         let (mut symbols, mut seen) = (Vec::new(), BTreeSet::new());
         for item in required_array(json, "symbols")? {
             let Some(symbol) = item.as_str() else {
-                return invalid(item, "an enum symbol must be a string");
+                return invalid(item, Cause::InvalidSymbol);
             };
             self.check_name(item, symbol)?;
             if !seen.insert(symbol) {
-                return invalid(item, format!("duplicate enum symbol {symbol}"));
+                return invalid(item, Cause::DuplicateSymbol(symbol.to_owned()));
             }
             symbols.push(symbol.to_owned());
         }
@@ -419,10 +401,7 @@ impl Parser {
                 .as_deref()
                 .is_some_and(|default| !seen.contains(default))
         {
-            return invalid(
-                json.nearest("/default"),
-                "the default of the enum is not one of its symbols",
-            );
+            return invalid(json.nearest("/default"), Cause::UnknownDefaultSymbol);
         }
         Ok(Shape::Enum { symbols, default })
     }
@@ -444,7 +423,7 @@ impl Parser {
             let name = required_text(item, "name")?;
             self.check_name(item.nearest("/name"), name)?;
             if !seen.insert(name) {
-                return invalid(item, format!("duplicate field {name}"));
+                return invalid(item, Cause::DuplicateField(name.to_owned()));
             }
             let type_id = self.any_type(required(item, "type")?, namespace, depth + 1)?;
             fields.push(self.field(item, name, type_id)?);
@@ -461,10 +440,7 @@ impl Parser {
             Some("descending") => Some("descending"),
             Some("ignore") => Some("ignore"),
             Some(_) => {
-                return invalid(
-                    json.nearest("/order"),
-                    "the order must be ascending, descending or ignore",
-                );
+                return invalid(json.nearest("/order"), Cause::InvalidOrder);
             }
         };
         let mut default = json.get("default").cloned();
@@ -511,10 +487,7 @@ fn fixed(json: &Json) -> Result<Shape, Invalid> {
     let size = required(json, "size")?;
     match size.as_i32().and_then(|size| usize::try_from(size).ok()) {
         Some(size) => Ok(Shape::Fixed(size)),
-        None => invalid(
-            size,
-            "the size of a fixed type must be an integer from 0 to 2147483647",
-        ),
+        None => invalid(size, Cause::InvalidSize),
     }
 }
 
@@ -545,10 +518,7 @@ fn bounded_name(json: &Json, name: &str, namespace: &str) -> Result<Name, Invali
 
 fn check_length(json: &Json, name: &str) -> Result<(), Invalid> {
     if name.len() > MAX_NAME_BYTES {
-        return invalid(
-            json,
-            format!("a name exceeds the limit of {MAX_NAME_BYTES} bytes"),
-        );
+        return invalid(json, Cause::LongName);
     }
     Ok(())
 }
@@ -562,35 +532,29 @@ fn alias_texts(json: &Json) -> Result<Vec<String>, Invalid> {
         match item.as_str() {
             Some(alias) if seen.insert(alias) => aliases.push(alias.to_owned()),
             Some(_) => {}
-            None => return invalid(item, "an alias must be a string"),
+            None => return invalid(item, Cause::InvalidAlias),
         }
     }
     Ok(aliases)
 }
 
-fn required<'a>(json: &'a Json, name: &str) -> Result<&'a Json, Invalid> {
+fn required<'a>(json: &'a Json, name: &'static str) -> Result<&'a Json, Invalid> {
     json.get(name)
-        .ok_or_else(|| (json.offset, format!("missing attribute \"{name}\"")))
+        .map_or_else(|| invalid(json, Cause::MissingAttribute(name)), Ok)
 }
 
-fn required_text<'a>(json: &'a Json, name: &str) -> Result<&'a str, Invalid> {
+fn required_text<'a>(json: &'a Json, name: &'static str) -> Result<&'a str, Invalid> {
     let value = required(json, name)?;
-    value.as_str().ok_or_else(|| {
-        (
-            value.offset,
-            format!("the attribute \"{name}\" must be a string"),
-        )
-    })
+    value
+        .as_str()
+        .map_or_else(|| invalid(value, Cause::NotText(name)), Ok)
 }
 
-fn required_array<'a>(json: &'a Json, name: &str) -> Result<&'a [Json], Invalid> {
+fn required_array<'a>(json: &'a Json, name: &'static str) -> Result<&'a [Json], Invalid> {
     let value = required(json, name)?;
-    value.as_array().ok_or_else(|| {
-        (
-            value.offset,
-            format!("the attribute \"{name}\" must be an array"),
-        )
-    })
+    value
+        .as_array()
+        .map_or_else(|| invalid(value, Cause::NotArray(name)), Ok)
 }
 
 fn optional_text(json: &Json, name: &str) -> Option<String> {

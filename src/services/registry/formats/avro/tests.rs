@@ -180,7 +180,7 @@ fn invalid_schemas_are_refused_with_a_position() {
         ("long", "invalid JSON", true),
     ];
     for (source, expected, is_tolerated) in table {
-        let error = parse(source, &[], Strictness::New).unwrap_err().0;
+        let error = parse(source, &[], Strictness::New).unwrap_err().to_string();
         assert!(
             error.contains(expected) && error.contains(" at line "),
             "{source}: {error}"

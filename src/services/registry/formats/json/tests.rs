@@ -52,7 +52,7 @@ fn errors_have_a_position() {
         (&deep, "limit of 100 levels at line 1 column 101"),
     ];
     for (text, expected) in table {
-        let error = Json::parse(text).unwrap_err();
+        let error = Json::parse(text).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::Invalid;
 use crate::Dependency;
-use crate::json::{Json, excerpt, quote};
+use crate::json::Json;
 use crate::limits::{MAX_DEPENDENCIES, MAX_DEPENDENCY_BYTES};
 
 /// The base URI of a schema without an absolute `$id`.
@@ -17,17 +17,15 @@ pub(super) const BASE_URI: &str = "registry:///";
 pub(super) struct Documents<'a> {
     pub root: Value,
     pub draft: Draft,
-    tree: &'a Json,
     dependencies: &'a [Dependency],
 }
 
 impl<'a> Documents<'a> {
-    pub(super) fn new(tree: &'a Json, dependencies: &'a [Dependency]) -> Result<Self, String> {
+    pub(super) fn new(tree: &Json, dependencies: &'a [Dependency]) -> Result<Self, Invalid> {
         let root = to_value(tree)?;
         Ok(Self {
             draft: Draft::Draft7.detect(&root),
             root,
-            tree,
             dependencies,
         })
     }
@@ -40,7 +38,7 @@ impl<'a> Documents<'a> {
         let builder = builder.add(BASE_URI, self.draft.create_resource_ref(&self.root));
         builder
             .and_then(|builder| builder.prepare())
-            .map_err(|error| self.explain(&error))
+            .map_err(|error| explain(&error))
     }
 
     pub(super) fn retriever(&self) -> Retriever {
@@ -63,37 +61,21 @@ impl<'a> Documents<'a> {
             retrieved_bytes: AtomicUsize::new(0),
         }
     }
+}
 
-    pub(super) fn explain(&self, error: &ReferencingError) -> Invalid {
-        let (cause, target) = match error {
-            ReferencingError::Unretrievable { uri, source } => {
-                let target = uri.replace(BASE_URI, "");
-                (
-                    format!(
-                        "cannot resolve the $ref {}: {source}",
-                        quote(&excerpt(&target, 200))
-                    ),
-                    target,
-                )
-            }
-            ReferencingError::PointerToNowhere { pointer } => (
-                format!(
-                    "the target of the $ref {} does not exist",
-                    quote(&excerpt(&format!("#{pointer}"), 200))
-                ),
-                pointer.clone(),
-            ),
-            other => return excerpt(&other.to_string().replace(BASE_URI, ""), 500).into(),
-        };
-        Invalid {
-            cause,
-            pointer: find_reference(self.tree, &target),
-        }
+pub(super) fn explain(error: &ReferencingError) -> Invalid {
+    match error {
+        ReferencingError::Unretrievable { uri, source } => Invalid::Unretrievable {
+            target: uri.replace(BASE_URI, ""),
+            cause: source.to_string(),
+        },
+        ReferencingError::PointerToNowhere { pointer } => Invalid::MissingTarget(pointer.clone()),
+        other => Invalid::Reference(other.to_string().replace(BASE_URI, "")),
     }
 }
 
 /// The pointer of the first `$ref` that mentions `target`.
-fn find_reference(json: &Json, target: &str) -> Option<String> {
+pub(super) fn find_reference(json: &Json, target: &str) -> Option<String> {
     if json
         .get("$ref")
         .and_then(Json::as_str)
@@ -120,10 +102,9 @@ pub(super) fn escape_segment(name: &str) -> String {
 }
 
 /// Removes an unknown `$schema`, which would otherwise have to be retrieved.
-fn to_value(tree: &Json) -> Result<Value, String> {
+fn to_value(tree: &Json) -> Result<Value, Invalid> {
     let value = serde_json::from_str(&tree.compact());
-    let mut value: Value =
-        value.map_err(|_| "a number in the schema is outside the range of a double")?;
+    let mut value: Value = value.map_err(|_| Invalid::LargeNumber)?;
     if Draft::Draft7.detect(&value) == Draft::Unknown
         && let Some(members) = value.as_object_mut()
     {

@@ -10,7 +10,7 @@ use jsonschema::{Draft, ReferencingError, Registry, Uri, uri};
 use serde_json::Value;
 
 use super::Invalid;
-use super::documents::{BASE_URI, Documents};
+use super::documents::{BASE_URI, Documents, explain};
 use super::validator::Pattern;
 use crate::json::{Decimal, quote};
 use crate::limits::MAX_DEPTH;
@@ -174,9 +174,7 @@ impl Graph {
             ids: BTreeMap::new(),
             pending: Vec::new(),
         };
-        loader
-            .load(documents)
-            .map_err(|error| documents.explain(&error))?;
+        loader.load(documents).map_err(|error| explain(&error))?;
         Ok(loader.graph)
     }
 
@@ -202,7 +200,7 @@ impl Graph {
 
     /// The largest expansion of any node. Fails if a subschema recursively applies itself to the same value, because validation would never
     /// terminate.
-    pub(super) fn max_expansion(&self) -> Result<Expansion, String> {
+    pub(super) fn max_expansion(&self) -> Result<Expansion, Invalid> {
         let (mut known, mut max) = (BTreeMap::new(), Expansion::default());
         for id in 0..self.nodes.len() {
             let Expansion { depth, count } = self.expansion(id, 0, &mut known)?;
@@ -219,11 +217,9 @@ impl Graph {
         id: NodeId,
         depth: usize,
         known: &mut BTreeMap<NodeId, Expansion>,
-    ) -> Result<Expansion, String> {
+    ) -> Result<Expansion, Invalid> {
         if depth + known.get(&id).map_or(0, |known| known.depth) > MAX_DEPTH {
-            return Err(format!(
-                "the $ref keywords form a cycle, or a chain that exceeds the depth limit of {MAX_DEPTH} levels"
-            ));
+            return Err(Invalid::ReferenceCycle);
         }
         if let Some(known) = known.get(&id) {
             return Ok(*known);
@@ -242,9 +238,7 @@ impl Graph {
                 count: total.count + child.count,
             };
             if total.count > MAX_APPLIED {
-                return Err(format!(
-                    "the subschemas that apply to one value exceed the limit of {MAX_APPLIED}"
-                ));
+                return Err(Invalid::TooManySubschemas { limit: MAX_APPLIED });
             }
         }
         known.insert(id, total);

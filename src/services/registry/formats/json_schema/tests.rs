@@ -109,7 +109,7 @@ fn invalid_schemas_are_refused() {
         ),
     ];
     for (source, expected) in table {
-        let error = parse(source, &[]).unwrap_err().0;
+        let error = parse(source, &[]).unwrap_err().to_string();
         assert!(error.contains(expected), "{expected}: {error}");
     }
     assert!(
@@ -131,7 +131,9 @@ fn invalid_schemas_are_refused() {
 #[test]
 fn a_reference_never_reads_a_file() {
     let uri = format!("file://{}/Cargo.toml", env!("CARGO_MANIFEST_DIR"));
-    let error = parse(&format!("{{'$ref':'{uri}'}}"), &[]).unwrap_err().0;
+    let error = parse(&format!("{{'$ref':'{uri}'}}"), &[])
+        .unwrap_err()
+        .to_string();
     assert!(error.contains("no reference with this name"), "{error}");
 }
 
@@ -179,7 +181,7 @@ fn references_resolve_to_dependencies() {
         assert_eq!(kinds(&schema("{'type':'number'}"), &parsed), "", "{source}");
     }
     let endless = parse("{'$ref':'a/b'}", &[("a/b", "{'items':{'$ref':'a/b'}}")]);
-    assert!(endless.unwrap_err().0.contains("limit"));
+    assert!(endless.unwrap_err().to_string().contains("limit"));
 }
 
 #[test]
@@ -280,7 +282,9 @@ fn an_error_names_the_field_in_the_closest_alternative() {
         schema("{'oneOf':[{'type':'null'},{'type':'object','properties':{'a':{'maximum':1}}}]}");
     let error = nullable.validate(b"{\"a\":2}").unwrap_err().0;
     assert!(error.starts_with("field /a: 2 is greater"), "{error}");
-    let error = parse("{'items':{'type':'text'}}", &[]).unwrap_err().0;
+    let error = parse("{'items':{'type':'text'}}", &[])
+        .unwrap_err()
+        .to_string();
     assert!(
         error.contains("#/items/type: \"text\" is not one of"),
         "{error}"

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::Invalid;
 use dohle_base::cold::{ColdSort, CollectMap};
 use jsonschema::{Draft, ReferencingError, Registry, Uri, uri};
 use serde_json::Value;
@@ -17,10 +18,9 @@ use crate::typed::{Expansion, Kind, Logical, Member, Origin};
 
 impl Schema {
     pub(crate) fn kind(&self) -> Result<Kind, ValueError> {
-        let documents = self.documents().map_err(ValueError)?;
-        let registry = documents
-            .registry()
-            .map_err(|invalid| ValueError(invalid.cause))?;
+        let invalid = |cause: Invalid| ValueError(cause.to_string());
+        let documents = self.documents().map_err(invalid)?;
+        let registry = documents.registry().map_err(invalid)?;
         let outer = Scope {
             schema: &documents.root,
             base: Arc::new(uri::from_str(BASE_URI).map_err(unresolved)?),

@@ -10,7 +10,8 @@ use super::Invalid;
 use super::documents::{BASE_URI, Documents};
 use super::graph::Graph;
 use super::metered::{Costs, MAX_ACCESSES, Meter, Metered};
-use crate::json::excerpt;
+use crate::ValueError;
+use crate::json::{JsonError, excerpt};
 use crate::limits::MAX_DEPTH;
 
 const MAX_PATTERNS: usize = 1000;
@@ -44,11 +45,8 @@ impl Validator {
                 .name("schema-compiler".to_owned())
                 .stack_size(COMPILER_STACK_BYTES);
             let compiler = builder.spawn_scoped(scope, || Self::compile_on_this_thread(documents));
-            let compiler = compiler
-                .map_err(|error| format!("cannot start a thread to compile the schema: {error}"))?;
-            compiler
-                .join()
-                .map_err(|_| "the schema compiler failed".to_owned())?
+            let compiler = compiler.map_err(Invalid::NoThread)?;
+            compiler.join().map_err(|_| Invalid::CompilerPanicked)?
         })
     }
 
@@ -56,11 +54,10 @@ impl Validator {
         let graph = Graph::load(documents)?;
         let expansion = graph.max_expansion()?;
         if graph.patterns.len() > MAX_PATTERNS {
-            return Err(format!(
-                "the schema has {} patterns, but the limit is {MAX_PATTERNS}",
-                graph.patterns.len()
-            )
-            .into());
+            return Err(Invalid::TooManyPatterns {
+                count: graph.patterns.len(),
+                limit: MAX_PATTERNS,
+            });
         }
         let options = options(&graph)
             .with_draft(documents.draft)
@@ -69,9 +66,9 @@ impl Validator {
         let compiled = options.build(&documents.root).map_err(|error| {
             let error = innermost(&error);
             let pointer = error.instance_path().as_str().to_owned();
-            Invalid {
-                cause: format!("at #{}: {}", excerpt(&pointer, 200), describe(error)),
-                pointer: Some(pointer),
+            Invalid::MetaSchema {
+                pointer,
+                violation: describe(error),
             }
         })?;
         let can_backtrack = graph.patterns.iter().any(|pattern| can_backtrack(pattern));
@@ -85,23 +82,22 @@ impl Validator {
         })
     }
 
-    pub(super) fn validate(&self, text: &str) -> Result<(), String> {
+    pub(super) fn validate(&self, text: &str) -> Result<(), ValueError> {
         let (depth, tree_bytes) = measure(text);
         if depth > self.max_depth {
-            return Err(format!(
+            return Err(ValueError(format!(
                 "the nesting exceeds the depth limit of {} levels",
                 self.max_depth
-            ));
+            )));
         }
         crate::tree_claim::claim(tree_bytes)?;
-        let value: Value =
-            serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))?;
+        let value: Value = serde_json::from_str(text).map_err(JsonError::Syntax)?;
         let meter = Meter::new(self.costs);
         let is_valid = self.compiled.is_valid(meter.view(&value));
         if meter.is_exhausted() {
-            return Err(format!(
+            return Err(ValueError(format!(
                 "validating the value exceeds the limit of {MAX_ACCESSES} steps"
-            ));
+            )));
         }
         if is_valid {
             return Ok(());
@@ -116,12 +112,13 @@ impl Validator {
             .validate(meter.view(&value))
             .err()
             .filter(|_| !meter.is_exhausted());
-        let error = error.ok_or("the value does not match the schema")?;
+        let error =
+            error.ok_or_else(|| ValueError("the value does not match the schema".to_owned()))?;
         let error = innermost(&error);
-        Err(match error.instance_path().as_str() {
+        Err(ValueError(match error.instance_path().as_str() {
             "" => describe(error),
             pointer => format!("field {}: {}", excerpt(pointer, 200), describe(error)),
-        })
+        }))
     }
 }
 

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use prost_reflect::prost_types::field_descriptor_proto::Type as Scalar;
 
+use super::error::UnsupportedSyntax;
+
 /// The value of `max` in a range.
 pub(super) const MAX_FIELD_NUMBER: i32 = (1 << 29) - 1;
 
@@ -50,14 +52,12 @@ impl Syntax {
         }
     }
 
-    pub(super) fn from_name(name: &str) -> Result<Self, String> {
+    pub(super) fn from_name(name: &str) -> Result<Self, UnsupportedSyntax> {
         match name {
             "proto2" => Ok(Self::Proto2),
             "proto3" => Ok(Self::Proto3),
-            "editions" => {
-                Err("Protobuf editions are not supported; use proto2 or proto3".to_owned())
-            }
-            _ => Err(format!("unknown syntax {name:?}; use proto2 or proto3")),
+            "editions" => Err(UnsupportedSyntax::Editions),
+            _ => Err(UnsupportedSyntax::Unknown(name.to_owned())),
         }
     }
 }
@@ -70,7 +70,7 @@ pub(super) enum Import {
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Position {
+pub(crate) struct Position {
     pub(super) line: usize,
     pub(super) column: usize,
 }

@@ -119,7 +119,7 @@ pub(super) fn types() -> &'static Types {
             .map(|file| {
                 (
                     file.name().to_owned(),
-                    from_descriptor::read(&file.encode_to_vec()),
+                    from_descriptor::read(&file.encode_to_vec()).map_err(Into::into),
                 )
             });
         let others = FILES.iter().map(|(path, definitions)| {
@@ -134,7 +134,7 @@ pub(super) fn types() -> &'static Types {
         let mut types = Types::default();
         for (name, file) in standard.chain(others) {
             let added = file.and_then(|file| types.add(&name, Arc::new(file)));
-            debug_assert_eq!(added, Ok(()), "{name}");
+            debug_assert!(added.is_ok(), "{name}: {added:?}");
         }
         types
     });

@@ -173,8 +173,7 @@ impl Checker<'_> {
     ) -> Result<DynamicMessage, ValueError> {
         self.message(Some(&descriptor), &mut payload.as_ref(), None, depth)?;
         let fields = self.steps - self.packed_items;
-        tree_claim::claim(fields * FIELD_BYTES + self.packed_items * ITEM_BYTES)
-            .map_err(ValueError)?;
+        tree_claim::claim(fields * FIELD_BYTES + self.packed_items * ITEM_BYTES)?;
         DynamicMessage::decode(descriptor, payload).map_err(|cause| ValueError(cause.to_string()))
     }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::error::DescriptorError;
 use dohle_base::cold::{ColdSort, CollectMap};
 use prost_reflect::prost_types::field_descriptor_proto::Type as Scalar;
 use prost_reflect::{DynamicMessage, Value};
@@ -53,10 +54,13 @@ impl<'a> Node<'a> {
             .collect()
     }
 
-    fn word(self, name: &str) -> Result<String, String> {
+    fn word(self, name: &'static str) -> Result<String, DescriptorError> {
         match self.text(name).unwrap_or_default() {
             word if !word.is_empty() && word.chars().all(is_word_character) => Ok(word.to_owned()),
-            other => Err(format!("{other:?} is not a valid {name}")),
+            other => Err(DescriptorError::InvalidWord {
+                word: other.to_owned(),
+                field: name,
+            }),
         }
     }
 
@@ -165,10 +169,10 @@ fn read_meta(encoded: &[u8]) -> Option<Constant> {
     (!entries.is_empty()).then_some(Constant::Map(entries))
 }
 
-pub(super) fn read(bytes: &[u8]) -> Result<File, String> {
+pub(super) fn read(bytes: &[u8]) -> Result<File, DescriptorError> {
     let descriptor =
-        standard_message("FileDescriptorProto").ok_or("descriptor.proto is missing")?;
-    let decoded = DynamicMessage::decode(descriptor, bytes).map_err(|error| error.to_string())?;
+        standard_message("FileDescriptorProto").ok_or(DescriptorError::MissingBuiltin)?;
+    let decoded = DynamicMessage::decode(descriptor, bytes)?;
     let node = Node(&decoded);
     let syntax = node.text("syntax").filter(|name| !name.is_empty());
     let mut file = File {
@@ -200,7 +204,11 @@ pub(super) fn read(bytes: &[u8]) -> Result<File, String> {
 }
 
 /// The nested types, fields and extensions of a file or a message.
-fn members(node: Node<'_>, nested_field: &str, is_proto3: bool) -> Result<Message, String> {
+fn members(
+    node: Node<'_>,
+    nested_field: &str,
+    is_proto3: bool,
+) -> Result<Message, DescriptorError> {
     let mut parent = Message::default();
     for nested in node.children(nested_field) {
         parent.messages.push(Arc::new(Message {
@@ -218,7 +226,11 @@ fn members(node: Node<'_>, nested_field: &str, is_proto3: bool) -> Result<Messag
     Ok(parent)
 }
 
-fn add_fields(node: Node<'_>, parent: &mut Message, is_proto3: bool) -> Result<(), String> {
+fn add_fields(
+    node: Node<'_>,
+    parent: &mut Message,
+    is_proto3: bool,
+) -> Result<(), DescriptorError> {
     let mut unclaimed: BTreeMap<_, _> = parent
         .messages
         .iter()
@@ -236,8 +248,7 @@ fn add_fields(node: Node<'_>, parent: &mut Message, is_proto3: bool) -> Result<(
         let declared = usize::try_from(index)
             .ok()
             .and_then(|index| declared_oneofs.get(index));
-        let declared =
-            declared.ok_or_else(|| format!("a field refers to the undeclared oneof {index}"))?;
+        let declared = declared.ok_or(DescriptorError::UndeclaredOneof(index))?;
         oneof_indexes.insert(index, parent.oneofs.len());
         parent.oneofs.push(Oneof {
             name: declared.word("name")?,
@@ -279,7 +290,7 @@ fn field(
     node: Node<'_>,
     is_proto3: bool,
     unclaimed: &mut BTreeMap<String, Arc<Message>>,
-) -> Result<Field, String> {
+) -> Result<Field, DescriptorError> {
     let name = node.word("name")?;
     let ty = match node
         .int("type")
@@ -291,9 +302,7 @@ fn field(
                 .rsplit('.')
                 .next()
                 .and_then(|name| unclaimed.remove(name));
-            Type::Group(
-                body.ok_or_else(|| format!("the group '{name}' has no message of its own"))?,
-            )
+            Type::Group(body.ok_or_else(|| DescriptorError::GroupWithoutMessage(name.clone()))?)
         }
         None | Some(Scalar::Message | Scalar::Enum) => Type::Named(node.word("type_name")?),
         Some(scalar) => Type::Scalar(scalar),
@@ -312,7 +321,7 @@ fn field(
     })
 }
 
-fn enumeration(node: Node<'_>) -> Result<Enum, String> {
+fn enumeration(node: Node<'_>) -> Result<Enum, DescriptorError> {
     let mut values = Vec::new();
     for value in node.children("value") {
         values.push(EnumValue {
@@ -329,10 +338,10 @@ fn enumeration(node: Node<'_>) -> Result<Enum, String> {
     })
 }
 
-fn service(node: Node<'_>) -> Result<Service, String> {
+fn service(node: Node<'_>) -> Result<Service, DescriptorError> {
     let mut methods = Vec::new();
     for method in node.children("method") {
-        let argument = |message: &str, streaming: &str| {
+        let argument = |message: &'static str, streaming: &str| {
             let is_stream = method.flag(streaming);
             method
                 .word(message)

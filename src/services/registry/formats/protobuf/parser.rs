@@ -9,10 +9,11 @@ use super::ast::{
     Argument, Constant, Enum, EnumValue, Extend, Field, File, Import, Label, MAX_FIELD_NUMBER,
     Message, Method, Oneof, Reserved, Service, Setting, Syntax, Type,
 };
+use super::error::{ProtoError, TextError};
 use super::scanner::Scanner;
 use crate::limits::MAX_DEPTH;
 
-pub(super) fn parse(text: &str) -> Result<File, String> {
+pub(super) fn parse(text: &str) -> Result<File, ProtoError> {
     let mut parser = Parser {
         input: Scanner::new(text),
         syntax: None,
@@ -28,18 +29,16 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    fn descend(&mut self, levels: usize) -> Result<(), String> {
+    fn descend(&mut self, levels: usize) -> Result<(), ProtoError> {
         self.depth += levels;
         match self.depth > MAX_DEPTH {
-            true => Err(self.input.error(&format!(
-                "the nesting exceeds the limit of {MAX_DEPTH} levels"
-            ))),
+            true => Err(self.input.error(TextError::TooDeep)),
             false => Ok(()),
         }
     }
 
     /// Skips empty statements. At the end of the block, consumes the brace and returns false.
-    fn has_statement(&mut self) -> Result<bool, String> {
+    fn has_statement(&mut self) -> Result<bool, ProtoError> {
         while self.input.accept(';') {}
         match self.input.peek() {
             None => Err(self.input.expected("'}'")),
@@ -48,13 +47,13 @@ impl Parser<'_> {
     }
 
     /// The name of a block, and its opening brace.
-    fn block_name(&mut self) -> Result<String, String> {
+    fn block_name(&mut self) -> Result<String, ProtoError> {
         let name = self.input.word("a name")?.to_owned();
         self.input.require('{')?;
         Ok(name)
     }
 
-    fn file(&mut self) -> Result<File, String> {
+    fn file(&mut self) -> Result<File, ProtoError> {
         let mut file = File::default();
         while self.input.accept(';') {}
         self.syntax = self.syntax_statement()?;
@@ -76,7 +75,7 @@ impl Parser<'_> {
         Ok(file)
     }
 
-    fn syntax_statement(&mut self) -> Result<Option<Syntax>, String> {
+    fn syntax_statement(&mut self) -> Result<Option<Syntax>, ProtoError> {
         let position = self.input.position();
         let name = if self.input.accept_word("edition") {
             "editions".to_owned()
@@ -88,11 +87,12 @@ impl Parser<'_> {
         } else {
             return Ok(None);
         };
-        let syntax = Syntax::from_name(&name).map_err(|cause| format!("{position}: {cause}"))?;
+        let syntax =
+            Syntax::from_name(&name).map_err(|cause| TextError::Syntax(cause).at(position))?;
         Ok(Some(syntax))
     }
 
-    fn import(&mut self) -> Result<(Import, String), String> {
+    fn import(&mut self) -> Result<(Import, String), ProtoError> {
         let kind = if self.input.accept_word("public") {
             Import::Public
         } else if self.input.accept_word("weak") {
@@ -106,7 +106,7 @@ impl Parser<'_> {
     }
 
     /// Parses a statement that both files and messages may contain, if one follows.
-    fn declaration(&mut self, parent: &mut Message) -> Result<bool, String> {
+    fn declaration(&mut self, parent: &mut Message) -> Result<bool, ProtoError> {
         if self.input.accept_word("message") {
             let name = self.block_name()?;
             parent.messages.push(self.message(name)?);
@@ -120,7 +120,7 @@ impl Parser<'_> {
         Ok(true)
     }
 
-    fn message(&mut self, name: String) -> Result<Arc<Message>, String> {
+    fn message(&mut self, name: String) -> Result<Arc<Message>, ProtoError> {
         self.descend(1)?;
         let mut message = Message {
             name,
@@ -141,7 +141,7 @@ impl Parser<'_> {
         Ok(Arc::new(message))
     }
 
-    fn oneof(&mut self, message: &mut Message) -> Result<(), String> {
+    fn oneof(&mut self, message: &mut Message) -> Result<(), ProtoError> {
         let (name, mut options) = (self.block_name()?, Vec::new());
         while self.has_statement()? {
             if !self.option_statement(&mut options)? {
@@ -152,7 +152,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    fn extend(&mut self) -> Result<Extend, String> {
+    fn extend(&mut self) -> Result<Extend, ProtoError> {
         let position = self.input.position();
         let (target, mut fields) = (self.block_name()?, Vec::new());
         while self.has_statement()? {
@@ -165,7 +165,7 @@ impl Parser<'_> {
         })
     }
 
-    fn field(&mut self, oneof: Option<usize>) -> Result<Field, String> {
+    fn field(&mut self, oneof: Option<usize>) -> Result<Field, ProtoError> {
         let position = self.input.position();
         let label = Label::ALL
             .into_iter()
@@ -174,16 +174,14 @@ impl Parser<'_> {
         let ty = self.field_type()?;
         let is_map = matches!(ty, Type::Map(..));
         let fault = match (label, oneof) {
-            (Some(Label::Required), _) if is_proto3 => "proto3 does not allow required fields",
-            (Some(_), _) if is_map => "a map field cannot have a label",
-            (Some(_), Some(_)) => "a field of a oneof cannot have a label",
-            (None, None) if !is_proto3 && !is_map => {
-                "a proto2 field must be optional, required or repeated; for proto3, start the schema with syntax = \"proto3\";"
-            }
-            _ => "",
+            (Some(Label::Required), _) if is_proto3 => Some(TextError::RequiredInProto3),
+            (Some(_), _) if is_map => Some(TextError::LabeledMap),
+            (Some(_), Some(_)) => Some(TextError::LabelInOneof),
+            (None, None) if !is_proto3 && !is_map => Some(TextError::MissingLabel),
+            _ => None,
         };
-        if !fault.is_empty() {
-            return Err(format!("{position}: {fault}"));
+        if let Some(fault) = fault {
+            return Err(fault.at(position));
         }
         let mut field = Field {
             label,
@@ -199,7 +197,7 @@ impl Parser<'_> {
         Ok(field)
     }
 
-    fn field_type(&mut self) -> Result<Type, String> {
+    fn field_type(&mut self) -> Result<Type, ProtoError> {
         let name = self.input.word("a field type")?;
         if name != "map" || !self.input.accept('<') {
             return Ok(Type::from_name(name));
@@ -217,7 +215,7 @@ impl Parser<'_> {
     }
 
     /// `name = number [options]`
-    fn field_declarator(&mut self, ty: Type) -> Result<Field, String> {
+    fn field_declarator(&mut self, ty: Type) -> Result<Field, ProtoError> {
         let name = self.input.word("a field name")?;
         self.input.require('=')?;
         let mut field = Field::new(name, self.input.integer()?, ty);
@@ -232,7 +230,7 @@ impl Parser<'_> {
         Ok(field)
     }
 
-    fn ranges(&mut self, allows_names: bool) -> Result<Vec<Reserved>, String> {
+    fn ranges(&mut self, allows_names: bool) -> Result<Vec<Reserved>, ProtoError> {
         let mut items = Vec::new();
         while items.is_empty() || self.input.accept(',') {
             if allows_names && self.input.is_at_string() {
@@ -253,7 +251,7 @@ impl Parser<'_> {
         Ok(items)
     }
 
-    fn enumeration(&mut self) -> Result<Enum, String> {
+    fn enumeration(&mut self) -> Result<Enum, ProtoError> {
         let mut parsed = Enum {
             name: self.block_name()?,
             ..Enum::default()
@@ -275,7 +273,7 @@ impl Parser<'_> {
         Ok(parsed)
     }
 
-    fn service(&mut self) -> Result<Service, String> {
+    fn service(&mut self) -> Result<Service, ProtoError> {
         let mut service = Service {
             name: self.block_name()?,
             ..Service::default()
@@ -290,7 +288,7 @@ impl Parser<'_> {
         Ok(service)
     }
 
-    fn method(&mut self) -> Result<Method, String> {
+    fn method(&mut self) -> Result<Method, ProtoError> {
         let position = self.input.position();
         let name = self.input.word("a method name")?.to_owned();
         let request = self.argument()?;
@@ -316,7 +314,7 @@ impl Parser<'_> {
         })
     }
 
-    fn argument(&mut self) -> Result<Argument, String> {
+    fn argument(&mut self) -> Result<Argument, ProtoError> {
         self.input.require('(')?;
         let argument = Argument {
             is_stream: self.input.accept_word("stream"),
@@ -327,7 +325,7 @@ impl Parser<'_> {
     }
 
     /// Parses an `option` statement, if one follows.
-    fn option_statement(&mut self, options: &mut Vec<Setting>) -> Result<bool, String> {
+    fn option_statement(&mut self, options: &mut Vec<Setting>) -> Result<bool, ProtoError> {
         let is_option = self.input.accept_word("option");
         if is_option {
             options.push(self.option()?);
@@ -336,7 +334,7 @@ impl Parser<'_> {
         Ok(is_option)
     }
 
-    fn bracketed_options(&mut self) -> Result<Vec<Setting>, String> {
+    fn bracketed_options(&mut self) -> Result<Vec<Setting>, ProtoError> {
         let mut options = Vec::new();
         if self.input.accept('[') {
             while !self.input.accept(']') {
@@ -349,7 +347,7 @@ impl Parser<'_> {
         Ok(options)
     }
 
-    fn option(&mut self) -> Result<Setting, String> {
+    fn option(&mut self) -> Result<Setting, ProtoError> {
         let is_custom = self.input.accept('(');
         let name = self.input.word("an option name")?.to_owned();
         if is_custom {
@@ -379,7 +377,7 @@ impl Parser<'_> {
         })
     }
 
-    fn constant(&mut self) -> Result<Constant, String> {
+    fn constant(&mut self) -> Result<Constant, ProtoError> {
         if !self.input.accept('[') {
             return self.single_constant();
         }
@@ -393,7 +391,7 @@ impl Parser<'_> {
         Ok(Constant::List(items))
     }
 
-    fn single_constant(&mut self) -> Result<Constant, String> {
+    fn single_constant(&mut self) -> Result<Constant, ProtoError> {
         if self.input.accept('{') {
             self.aggregate('}')
         } else if self.input.accept('<') {
@@ -406,7 +404,7 @@ impl Parser<'_> {
     }
 
     /// The values of a repeated key become one list.
-    fn aggregate(&mut self, close: char) -> Result<Constant, String> {
+    fn aggregate(&mut self, close: char) -> Result<Constant, ProtoError> {
         self.descend(1)?;
         let mut entries: Vec<(String, Constant)> = Vec::new();
         let mut indexes = BTreeMap::new();
@@ -427,7 +425,7 @@ impl Parser<'_> {
         Ok(Constant::Map(entries))
     }
 
-    fn aggregate_key(&mut self) -> Result<String, String> {
+    fn aggregate_key(&mut self) -> Result<String, ProtoError> {
         let is_extension = self.input.accept('[');
         let mut key = self.input.word("a field name")?.to_owned();
         if is_extension {

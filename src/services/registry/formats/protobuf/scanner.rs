@@ -3,6 +3,7 @@
 //! Like Confluent's registry, the scanner has one class of words for names and numbers, and reads `010` as ten.
 
 use super::ast::Position;
+use super::error::{ProtoError, TextError};
 
 pub(super) struct Scanner<'a> {
     /// Starts at a token, or is empty.
@@ -74,18 +75,21 @@ impl<'a> Scanner<'a> {
         self.skip_blanks();
     }
 
-    pub(super) fn error(&self, cause: &str) -> String {
-        format!("{}: {cause}", self.position)
+    pub(super) fn error(&self, cause: TextError) -> ProtoError {
+        cause.at(self.position)
     }
 
-    pub(super) fn expected(&self, what: &str) -> String {
+    pub(super) fn expected(&self, what: &str) -> ProtoError {
         let found = match (self.peek(), self.peek_word()) {
             (None, _) => "the end of the schema".to_owned(),
             _ if self.rest.starts_with("/*") => "an unterminated comment".to_owned(),
             (Some(c), "") => format!("{c:?}"),
             (_, word) => format!("'{word:.60}'"),
         };
-        self.error(&format!("expected {what}, but found {found}"))
+        self.error(TextError::Unexpected {
+            expected: what.to_owned(),
+            found,
+        })
     }
 
     pub(super) fn accept(&mut self, symbol: char) -> bool {
@@ -104,14 +108,14 @@ impl<'a> Scanner<'a> {
         is_next
     }
 
-    pub(super) fn require(&mut self, symbol: char) -> Result<(), String> {
+    pub(super) fn require(&mut self, symbol: char) -> Result<(), ProtoError> {
         match self.accept(symbol) {
             true => Ok(()),
             false => Err(self.expected(&format!("'{symbol}'"))),
         }
     }
 
-    pub(super) fn word(&mut self, what: &str) -> Result<&'a str, String> {
+    pub(super) fn word(&mut self, what: &str) -> Result<&'a str, ProtoError> {
         let word = self.peek_word();
         if word.is_empty() {
             return Err(self.expected(what));
@@ -120,7 +124,7 @@ impl<'a> Scanner<'a> {
         Ok(word)
     }
 
-    pub(super) fn integer(&mut self) -> Result<i32, String> {
+    pub(super) fn integer(&mut self) -> Result<i32, ProtoError> {
         let word = self.peek_word();
         let number = match word.to_ascii_lowercase().split_once("0x") {
             Some((sign @ ("" | "-"), digits)) => {
@@ -138,7 +142,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Joins adjacent literals.
-    pub(super) fn string(&mut self) -> Result<String, String> {
+    pub(super) fn string(&mut self) -> Result<String, ProtoError> {
         if !self.is_at_string() {
             return Err(self.expected("a quoted string"));
         }
@@ -152,9 +156,7 @@ impl<'a> Scanner<'a> {
                     Some('\\') => unescape(&mut chars),
                     c => c,
                 };
-                text.push(c.ok_or_else(|| {
-                    self.error("the string is unterminated or has an invalid escape")
-                })?);
+                text.push(c.ok_or_else(|| self.error(TextError::InvalidString))?);
             }
             self.consume(self.rest.len() - chars.as_str().len());
         }

@@ -14,7 +14,7 @@ fn parse_with(text: &str, references: &[(&str, &str)]) -> Result<Schema, String>
         text: (*text).into(),
     };
     let dependencies: Vec<_> = references.iter().map(dependency).collect();
-    Schema::parse(text, &dependencies, Strictness::New).map_err(|error| error.0)
+    Schema::parse(text, &dependencies, Strictness::New).map_err(|error| error.to_string())
 }
 
 fn parse(text: &str) -> Schema {

@@ -10,12 +10,13 @@ use prost_reflect::prost_types::field_descriptor_proto::Type as Scalar;
 
 use super::ast::{Field, File, Label, Message, Position, Type, join};
 use super::builtin;
+use super::error::{ProtoError, TextError};
 use crate::limits::MAX_STEPS;
 
 /// The name of the schema's own file.
 pub(super) const ROOT_FILE: &str = "<schema>";
 /// Every full name repeats its scope, so without this limit a small file could fill the memory.
-const MAX_NAME_BYTES: usize = 1024;
+pub(super) const MAX_NAME_BYTES: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Types {
@@ -53,7 +54,7 @@ impl Symbol {
 }
 
 impl Types {
-    pub(super) fn add(&mut self, name: &str, file: Arc<File>) -> Result<(), String> {
+    pub(super) fn add(&mut self, name: &str, file: Arc<File>) -> Result<(), ProtoError> {
         self.add_members(&name.into(), &file.package, &file.body)?;
         for service in &file.services {
             let names: usize = service
@@ -67,12 +68,10 @@ impl Types {
         Ok(())
     }
 
-    fn count_lookups(&mut self, scope: &str, names: usize) -> Result<(), String> {
+    fn count_lookups(&mut self, scope: &str, names: usize) -> Result<(), ProtoError> {
         self.steps += names * scope.split('.').count();
         match self.steps > MAX_STEPS {
-            true => Err(format!(
-                "resolving the names exceeds the limit of {MAX_STEPS} steps"
-            )),
+            true => Err(ProtoError::TooManyLookups),
             false => Ok(()),
         }
     }
@@ -82,7 +81,7 @@ impl Types {
         file: &Arc<str>,
         scope: &str,
         parent: &Message,
-    ) -> Result<(), String> {
+    ) -> Result<(), ProtoError> {
         check_length(scope)?;
         self.count_lookups(scope, names_used(parent))?;
         for message in parent.nested() {
@@ -109,7 +108,7 @@ impl Types {
         file: &Arc<str>,
         name: String,
         definition: Definition,
-    ) -> Result<(), String> {
+    ) -> Result<(), ProtoError> {
         check_length(&name)?;
         let file = file.clone();
         self.symbols.insert(name, Symbol { file, definition });
@@ -185,7 +184,7 @@ impl Types {
     }
 
     /// Applies the rules for a new schema.
-    pub(super) fn check(&self, file: &File) -> Result<(), String> {
+    pub(super) fn check(&self, file: &File) -> Result<(), ProtoError> {
         for method in file.services.iter().flat_map(|service| &service.methods) {
             for argument in [&method.request, &method.response] {
                 self.check_name(file, &file.package, &argument.message, method.position)?;
@@ -194,7 +193,7 @@ impl Types {
         self.check_members(file, &file.package, &file.body)
     }
 
-    fn check_members(&self, file: &File, scope: &str, parent: &Message) -> Result<(), String> {
+    fn check_members(&self, file: &File, scope: &str, parent: &Message) -> Result<(), ProtoError> {
         for extend in &parent.extends {
             self.check_name(file, scope, &extend.target, extend.position)?;
         }
@@ -211,10 +210,7 @@ impl Types {
                         .chars()
                         .any(|c| c == '\\' || !matches!(c, ' '..='~')) =>
                 {
-                    return Err(format!(
-                        "{}: the default of the bytes field '{}' needs escapes, which are not supported; remove the default",
-                        field.position, field.name
-                    ));
+                    return Err(TextError::EscapedDefault(field.name.clone()).at(field.position));
                 }
                 _ => {}
             }
@@ -230,21 +226,23 @@ impl Types {
         scope: &str,
         name: &str,
         position: Position,
-    ) -> Result<(), String> {
+    ) -> Result<(), ProtoError> {
         if self.resolve(scope, name).is_some() {
             return Ok(());
         }
-        let remedy = match file
+        let name = name.to_owned();
+        let cause = match file
             .imports
             .iter()
             .find(|(_, path)| self.file(path).is_none())
         {
-            Some((_, path)) => format!("the import {path:?} needs a reference with that name"),
-            None => "define it, or import its file and add a reference".to_owned(),
+            Some((_, path)) => TextError::MissingImport {
+                name,
+                path: path.clone(),
+            },
+            None => TextError::UndefinedType(name),
         };
-        Err(format!(
-            "{position}: the type '{name}' is not defined; {remedy}"
-        ))
+        Err(cause.at(position))
     }
 }
 
@@ -265,11 +263,9 @@ fn names_used(message: &Message) -> usize {
     fields.chain(oneofs).chain(enums).sum::<usize>() + message.options.len() + message.extends.len()
 }
 
-fn check_length(name: &str) -> Result<(), String> {
+fn check_length(name: &str) -> Result<(), ProtoError> {
     match name.len() {
         0..=MAX_NAME_BYTES => Ok(()),
-        size => Err(format!(
-            "the full name '{name:.60}...' has {size} bytes, but the limit is {MAX_NAME_BYTES}"
-        )),
+        _ => Err(ProtoError::LongName(name.into())),
     }
 }

@@ -76,7 +76,7 @@ impl Budget {
             return Err(format!("the value exceeds the limit of {MAX_STEPS} elements").into());
         }
         // Each value has a place in its parent, and may be copied into a row.
-        Ok(tree_claim::claim(self.0 * 3 * size_of::<Value>())?)
+        tree_claim::claim(self.0 * 3 * size_of::<Value>()).map_err(|error| error.to_string().into())
     }
 
     /// A string that is not part of the payload.

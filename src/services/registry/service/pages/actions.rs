@@ -208,7 +208,8 @@ fn request(
     let name = encode(&subject.name);
     let (method, target, body) = match (action, fields.trimmed("level")) {
         (&REGISTER, _) => {
-            let schema = submitted(&fields.values).map_err(PageError::BadRequest)?;
+            let schema = submitted(&fields.values)
+                .map_err(|error| PageError::BadRequest(error.to_string()))?;
             let normalize = fields.exact("normalize") == "true";
             (
                 "POST",
@@ -302,7 +303,7 @@ async fn preview(
         (&REGISTER, Err(error)) if error.status() == 409 => {
             let explain = move || -> Result<Markup, PageError> {
                 let problems = find_problems(&subject.view, &subject.name, &values)
-                    .map_err(PageError::BadRequest)?;
+                    .map_err(|error| PageError::BadRequest(error.to_string()))?;
                 Ok(problem_list(level, &problems))
             };
             let problems = viewer.render_blocking(Box::new(explain)).await?;
@@ -317,7 +318,8 @@ async fn preview(
         }
         (&REGISTER, Ok(true)) => {
             let describe = move || -> Result<Markup, PageError> {
-                let new = submitted(&values).map_err(PageError::BadRequest)?;
+                let new =
+                    submitted(&values).map_err(|error| PageError::BadRequest(error.to_string()))?;
                 Ok(html! { @if let Some(latest) = subject.latest() {
                     p { "The schema satisfies the level " (level) ". It differs from version " (latest.version) " as follows." }
                     (differences(&diff(&stored(&subject.name, latest), &new)))

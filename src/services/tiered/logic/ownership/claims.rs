@@ -264,20 +264,29 @@ impl Owner {
     }
 
     /// Fails with the evidence if the owner may be running.
-    pub fn check_stopped(&self, now: TimestampMs) -> Result<(), String> {
+    pub fn check_stopped(&self, now: TimestampMs) -> Result<(), OwnerMayRun> {
         match self.last_heartbeat.zip(self.expiry) {
-            Some((time, expiry)) if now < expiry => Err(format!(
-                "the bucket's owner may still be running: its last heartbeat was {} s ago. Without another heartbeat, it counts as stopped in {} s",
-                (now.0 - time.0).max(0) / 1000,
-                (expiry.0 - now.0) / 1000 + 1
-            )),
-            None if self.claim.is_some() => Err(
-                "the bucket's owner may still be running: its last heartbeat cannot be read"
-                    .to_owned(),
-            ),
+            Some((time, expiry)) if now < expiry => Err(OwnerMayRun::RecentHeartbeat {
+                age_seconds: (now.0 - time.0).max(0) / 1000,
+                remaining_seconds: (expiry.0 - now.0) / 1000 + 1,
+            }),
+            None if self.claim.is_some() => Err(OwnerMayRun::UnreadableHeartbeat),
             _ => Ok(()),
         }
     }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum OwnerMayRun {
+    #[error(
+        "the bucket's owner may still be running: its last heartbeat was {age_seconds} s ago. Without another heartbeat, it counts as stopped in {remaining_seconds} s"
+    )]
+    RecentHeartbeat {
+        age_seconds: i64,
+        remaining_seconds: i64,
+    },
+    #[error("the bucket's owner may still be running: its last heartbeat cannot be read")]
+    UnreadableHeartbeat,
 }
 
 async fn load_body(store: &impl Objects, key: &str) -> Result<Option<ClaimBody>, TierError> {

@@ -17,6 +17,9 @@ pub struct Note {
     /// Includes the groups beyond `MAX_NAMED_GROUPS`.
     #[n(2)]
     count: usize,
+    /// `text` for the console, if it names the command's flags.
+    #[n(3)]
+    form_text: Option<String>,
 }
 
 impl From<String> for Note {
@@ -32,7 +35,19 @@ impl Note {
             text,
             groups: groups.iter().take(MAX_NAMED_GROUPS).cloned().collect(),
             count: groups.len(),
+            form_text: None,
         }
+    }
+
+    pub fn with_form_text(mut self, text: String) -> Self {
+        self.form_text = Some(text).filter(|text| *text != self.text);
+        self
+    }
+
+    /// The note as the console shows it.
+    pub fn for_form(mut self) -> Self {
+        self.text = self.form_text.take().unwrap_or(self.text);
+        self
     }
 
     /// Names the visible groups, and counts the others.
@@ -54,5 +69,25 @@ impl Note {
 impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.show(|_| true))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_form_text_is_optional_for_readers_and_writers() {
+        #[derive(Debug, PartialEq, Encode, Decode)]
+        struct Release06(#[n(0)] String, #[n(1)] Vec<String>, #[n(2)] usize);
+
+        let old = Release06("flag".to_owned(), Vec::new(), 0);
+        let note: Note = minicbor::decode(&minicbor::to_vec(&old).unwrap()).unwrap();
+        assert_eq!(note.clone().for_form().to_string(), "flag");
+        let note = note.with_form_text("field".to_owned());
+        let decoded: (Release06, u8) =
+            minicbor::decode(&minicbor::to_vec((&note, 7)).unwrap()).unwrap();
+        assert_eq!(decoded, (old, 7));
+        assert_eq!(note.for_form().to_string(), "field");
     }
 }

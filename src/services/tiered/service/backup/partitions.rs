@@ -108,7 +108,7 @@ impl Source for RoundSource {
         if let Some(origin) = self.deleted.get(&key) {
             let read = requests::read(&self.node, origin, key.1, offset).await;
             return Ok(read
-                .map_err(|error| TierError::new(ErrorKind::Local, error))?
+                .map_err(|error| TierError::new(ErrorKind::Local, error.message))?
                 .1
                 .into());
         }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::grace;
 use crate::topic_restore::loader::replicated;
 use dohle_base::internal_topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE};
-use dohle_base::kept_log::{KeptKind, KeptLog};
+use dohle_base::kept_log::{DAMAGED, KeptKind, KeptLog};
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 use dohle_controller::kept_topics::KeptTopic;
 use dohle_host::task::spawn_blocking;
@@ -23,7 +23,7 @@ use dohle_node::peer_requests::{self, PeerError, PeerHandler, PeerRequest, PeerR
 use dohle_tiered_logic::topic_restore::Restore;
 use dohle_tiered_logic::topic_restore::checks::GroupOffsets;
 use dohle_tiered_logic::topic_restore::files::{Origin, Survey};
-use dohle_tiered_logic::{TierKey, sealed};
+use dohle_tiered_logic::{ErrorKind, TierError, TierKey, sealed};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -55,6 +55,7 @@ enum Operation {
 
 impl PeerRequest for KeptRequest {
     const NAME: &'static str = "kept.logs";
+    /// The payload of an error is one byte, which is 1 if the files are damaged.
     type Response = Result<i64, String>;
 }
 
@@ -77,7 +78,10 @@ impl PeerHandler for KeptHandler {
                     value: Ok(end.0),
                     payload,
                 },
-                Err(error) => Err(error.to_string()).into(),
+                Err(error) => PeerResponse {
+                    value: Err(error.to_string()),
+                    payload: vec![u8::from(error.kind() == io::ErrorKind::InvalidData)].into(),
+                },
             }
         })
     }
@@ -225,13 +229,35 @@ async fn local_offsets(node: &Node, id: TopicId) -> [Loaded; 2] {
     [groups, shares]
 }
 
+/// The text is the other broker's.
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error("broker {0} does not respond")]
+    Unresponsive(NodeId),
+    #[error("broker {0}: {1}")]
+    Damaged(NodeId, String),
+    #[error("broker {0}: {1}")]
+    Refused(NodeId, String),
+}
+
+impl RequestError {
+    fn from_response(broker: NodeId, message: String, payload: &[u8]) -> Self {
+        match payload {
+            [1, ..] => Self::Damaged(broker, message),
+            // Release 0.6 sends no payload.
+            [] if message.contains(DAMAGED) => Self::Damaged(broker, message),
+            _ => Self::Refused(broker, message),
+        }
+    }
+}
+
 /// `None` from a broker that does not support the request.
 async fn send(
     node: &Node,
     to: NodeId,
     key: TierKey,
     operation: Operation,
-) -> Result<Option<(Offset, Bytes)>, String> {
+) -> Result<Option<(Offset, Bytes)>, RequestError> {
     let request = KeptRequest {
         topic_id: key.0.to_string(),
         partition: key.1.0,
@@ -243,10 +269,11 @@ async fn send(
             payload,
         })) => Ok(Some((Offset(end), payload))),
         Ok(Ok(PeerResponse {
-            value: Err(error), ..
-        })) => Err(format!("broker {to}: {error}")),
+            value: Err(message),
+            payload,
+        })) => Err(RequestError::from_response(to, message, &payload)),
         Ok(Err(PeerError::Unsupported)) => Ok(None),
-        _ => Err(format!("broker {to} does not respond")),
+        _ => Err(RequestError::Unresponsive(to)),
     }
 }
 
@@ -339,7 +366,7 @@ pub(crate) async fn read(
     origin: &Origin,
     index: PartitionId,
     offset: Offset,
-) -> Result<(Offset, Bytes), String> {
+) -> Result<(Offset, Bytes), TierError> {
     let mut brokers = active_brokers(node);
     brokers.retain(|broker| *broker != origin.broker && !origin.is_compacted);
     brokers.insert(0, origin.broker);
@@ -358,7 +385,18 @@ pub(crate) async fn read(
             Err(error) => errors.push(error),
         }
     }
-    Err(format!("cannot read the kept files: {}", errors.join("; ")))
+    let kind = match errors
+        .iter()
+        .any(|error| matches!(error, RequestError::Damaged(..)))
+    {
+        true => ErrorKind::Damaged,
+        false => ErrorKind::Local,
+    };
+    let causes = Vec::from_iter(errors.iter().map(RequestError::to_string)).join("; ");
+    Err(TierError::new(
+        kind,
+        format!("cannot read the kept files: {causes}"),
+    ))
 }
 
 /// The offsets of the consumer groups and of the share groups in a deleted topic. `None` unless all coordinators have responded.

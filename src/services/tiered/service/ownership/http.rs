@@ -16,6 +16,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, put};
 use serde::{Deserialize, Serialize};
 
+use super::error::OwnershipError;
 use super::losses::Losses;
 use super::preparation::{Preparation, Work};
 use super::{Claimant, Gate};
@@ -106,7 +107,7 @@ impl Started {
     }
 }
 
-async fn load_owner(node: &Node, store: &Store) -> Result<Owner, String> {
+async fn load_owner(node: &Node, store: &Store) -> Result<Owner, OwnershipError> {
     let image = node.metadata();
     let cluster = cluster_directory(&image);
     within_timeout(Owner::load(store, &cluster, topics_of(&image))).await
@@ -114,10 +115,10 @@ async fn load_owner(node: &Node, store: &Store) -> Result<Owner, String> {
 
 async fn within_timeout<T>(
     request: impl Future<Output = Result<T, TierError>>,
-) -> Result<T, String> {
+) -> Result<T, OwnershipError> {
     match tokio::time::timeout(STORE_TIMEOUT, request).await {
-        Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err("the object store did not respond in time; retry".to_owned()),
+        Ok(result) => Ok(result?),
+        Err(_) => Err(OwnershipError::Slow),
     }
 }
 
@@ -138,8 +139,10 @@ async fn status(Claimant { node, gate, store }: Claimant<'_>) -> BucketStatus {
         state,
         reason,
         heartbeat_age_ms: heartbeat.map(|time| (now.0 - time.0).max(0)),
-        obstacle: other.and_then(|owner| owner.check_stopped(now).err()),
-        store_error: loaded.err().or(check_error),
+        obstacle: other
+            .and_then(|owner| owner.check_stopped(now).err())
+            .map(|evidence| evidence.to_string()),
+        store_error: loaded.err().map(|error| error.to_string()).or(check_error),
     }
 }
 
@@ -147,7 +150,7 @@ async fn change_owner(
     started: &Started,
     preparation: &Preparation,
     TakeOver { force, dry_run }: TakeOver,
-) -> Result<Response, String> {
+) -> Result<Response, OwnershipError> {
     let (Started(node, gate, store), env) = (started, started.claimant());
     let done = |losses: Losses| match dry_run {
         true => Json(losses).into_response(),
@@ -162,7 +165,7 @@ async fn change_owner(
     }
     let confirmed = crate::location::check(node, store).await;
     if let (None, Err(error)) = (owner.claim, confirmed) {
-        return Err(error.to_string());
+        return Err(error.into());
     }
     let next = env.with_view(|view| view.take_over(&owner, view.image.applied(), 0));
     let work = Work {
@@ -186,7 +189,7 @@ async fn change_owner(
     Ok(done(losses))
 }
 
-async fn take_over(env: Claimant<'_>, owner: Owner, force: bool) -> Result<(), String> {
+async fn take_over(env: Claimant<'_>, owner: Owner, force: bool) -> Result<(), OwnershipError> {
     let Claimant { node, gate, .. } = env;
     let cluster = cluster_directory(&node.metadata());
     within_timeout(owner.supersede(&env, &cluster, node.now())).await?;
@@ -197,15 +200,13 @@ async fn take_over(env: Claimant<'_>, owner: Owner, force: bool) -> Result<(), S
     let (claim, mut guard) = (command.new.claim, gate.guard.lock().await);
     let committed = env.commit(command).await;
     committed.map_err(|refusal| match refusal {
-        Refusal::Conflict => "the ownership has just changed; see `dohle bucket status`",
-        Refusal::Unavailable => {
-            "the active controller did not respond; see `dohle bucket status`, and retry"
-        }
+        Refusal::Conflict => OwnershipError::Conflict,
+        Refusal::Unavailable => OwnershipError::NoController,
     })?;
     dohle_base::warn!(force, "taking over the bucket");
     if let Some(claim) = claim {
         let written = guard.write(&env, claim).await;
-        written.map_err(|error| format!("{error}; see `dohle bucket status`, and retry"))?;
+        written.map_err(OwnershipError::WriteClaim)?;
     }
     env.check(&mut guard).await;
     Ok(())

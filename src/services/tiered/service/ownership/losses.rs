@@ -6,6 +6,7 @@ use std::ops::Range;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
+use super::error::OwnershipError;
 use super::offline::{CONCURRENT_TIERS, Replica, logs_of, tiers_of};
 use crate::store::Store;
 use dohle_base::cold::ColdSort;
@@ -38,22 +39,20 @@ pub struct Losses {
 
 impl Losses {
     /// Fails if the takeover would make data unrecoverable.
-    pub fn check(&self, force: bool) -> Result<(), String> {
+    pub fn check(&self, force: bool) -> Result<(), OwnershipError> {
         match self.needs_force && !force {
-            true => Err("nothing was changed: the bucket has data that this cluster lacks, and that `dohle restore` cannot recover because it is in no backup. \
-                 Start the previous owner to save that data, or add --force to abandon it"
-                .to_owned()),
+            true => Err(OwnershipError::WouldLoseData),
             false => Ok(()),
         }
     }
 
     /// Copies the previous owner's backup. Call this before the takeover.
-    pub(super) async fn save(&self, store: &Store, cluster: &str) -> Result<(), String> {
+    pub(super) async fn save(&self, store: &Store, cluster: &str) -> Result<(), OwnershipError> {
         let Some(target) = &self.saved_as else {
             return Ok(());
         };
         let copied = saved::copy(store, cluster, target).await;
-        copied.map_err(|error| format!("cannot save the previous owner's backup: {error}"))
+        copied.map_err(OwnershipError::SaveBackup)
     }
 
     fn add(&mut self, line: String, is_in_backup: bool) {

@@ -8,6 +8,7 @@ use arc_swap::ArcSwap;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
+use super::error::OwnershipError;
 use super::losses::{self, Losses};
 use super::{disk_identity, lost_directory, shared};
 use crate::location;
@@ -28,7 +29,7 @@ use dohle_log::LogFolder;
 use dohle_protocol::record_batch::BatchHeader;
 use dohle_tiered_logic::backup::BackupStore as _;
 use dohle_tiered_logic::list::Segment;
-use dohle_tiered_logic::ownership::claims::{ClaimBody, Owner, Successors, topics_of};
+use dohle_tiered_logic::ownership::claims::{ClaimBody, Owner, OwnerMayRun, Successors, topics_of};
 use dohle_tiered_logic::ownership::{Ownership, View};
 use dohle_tiered_logic::succession::{self, ListRelation, StoppedLog};
 use dohle_tiered_logic::{ErrorKind, TierError, TierHead, TierKey};
@@ -38,22 +39,23 @@ const SKIPPED_ZXIDS: u64 = (1 << 48) - (1 << 32);
 pub(super) const CONCURRENT_TIERS: usize = 16;
 /// Limits the wait for the store, because a node must be recoverable while the store is down.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
-const NO_STORE: &str = "no object store is configured; set remote.log.storage.system.enable=true and remote.log.storage.url";
 
-fn open(config: &BrokerConfig) -> Result<Store, String> {
-    let bucket = shared::open_claimed(config).map_err(|error| error.to_string())?;
+fn open(config: &BrokerConfig) -> Result<Store, OwnershipError> {
+    let bucket = shared::open_claimed(config)?;
     let config = Arc::new(ArcSwap::from_pointee(config.clone()));
-    Ok(Store::new(bucket.ok_or(NO_STORE)?, config))
+    Ok(Store::new(bucket.ok_or(OwnershipError::NoStore)?, config))
 }
 
 /// Fails if the store is not the one that the cluster with this metadata has used. Writes nothing.
-pub async fn check_location(config: &BrokerConfig, image: &MetadataImage) -> Result<(), String> {
+pub async fn check_location(
+    config: &BrokerConfig,
+    image: &MetadataImage,
+) -> Result<(), OwnershipError> {
     let store = open(config)?;
-    location::check_directory(image, &store.bucket).map_err(|error| error.to_string())?;
+    location::check_directory(image, &store.bucket)?;
     let checked = location::check_not_empty(image, &store);
     let checked = tokio::time::timeout(FIRST_RESPONSE_TIMEOUT, checked).await;
-    let checked = checked.map_err(|_| "the object store did not respond in time")?;
-    checked.map_err(|error| error.to_string())
+    Ok(checked.map_err(|_| OwnershipError::Unresponsive)??)
 }
 
 /// One line for each partition whose tiered records are unreadable after `dohle log adopt` has adopted `strays`. Writes nothing.
@@ -62,18 +64,18 @@ pub async fn describe_stray_tiers(
     image: &MetadataImage,
     strays: &[&LogFolder],
     selection: &Selection,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, OwnershipError> {
     let store = open(config)?;
     if let Some(root) = location::missing_directory(&store.bucket) {
-        return Err(format!("the directory {root} does not exist"));
+        return Err(OwnershipError::MissingDirectory(root.to_string()));
     }
     let clusters = tokio::time::timeout(FIRST_RESPONSE_TIMEOUT, store.directories("")).await;
-    let clusters = clusters.map_err(|_| "the object store did not respond in time")?;
+    let clusters = clusters.map_err(|_| OwnershipError::Unresponsive)?;
     let mut lines = Vec::new();
-    for cluster in clusters.map_err(|error| error.to_string())? {
+    for cluster in clusters? {
         let found =
             lost_directory::describe_strays(&store, &cluster, image, strays, selection).await;
-        lines.extend(found.map_err(|error| error.to_string())?);
+        lines.extend(found?);
     }
     Ok(lines)
 }
@@ -84,7 +86,7 @@ pub async fn supersede(
     config: &BrokerConfig,
     plan: &RestorePlan,
     successor: &str,
-) -> Result<u32, String> {
+) -> Result<u32, OwnershipError> {
     let (store, topics) = (open(config)?, plan.topics.iter());
     let tiered = topics.filter(|topic| topic.partitions.iter().any(|plan| plan.tier.is_some()));
     let owner = Owner::load(
@@ -92,10 +94,8 @@ pub async fn supersede(
         &plan.cluster,
         tiered.map(|partition| partition.topic.id).collect(),
     )
-    .await;
-    let owner = owner.map_err(|error| error.to_string())?;
-    let superseded = owner.supersede(&store, successor, wall_clock()).await;
-    superseded.map_err(|error| error.to_string())?;
+    .await?;
+    owner.supersede(&store, successor, wall_clock()).await?;
     Ok(owner.era.saturating_add(1))
 }
 
@@ -250,9 +250,9 @@ pub struct Recovery {
     /// Describes the backups and tiers that are no longer referenced because metadata was lost. May be empty.
     pub lost_directories: String,
     /// Why the bucket could not be examined.
-    pub store_error: Option<String>,
+    pub store_error: Option<OwnershipError>,
     /// The evidence that the owner may still be running.
-    pub obstacle: Option<String>,
+    pub obstacle: Option<OwnerMayRun>,
 }
 
 impl Recovery {
@@ -262,7 +262,7 @@ impl Recovery {
         image: &'a MetadataImage,
         folders: &'a [LogFolder],
         take_over: bool,
-    ) -> LocalBoxFuture<'a, Result<Option<Self>, String>> {
+    ) -> LocalBoxFuture<'a, Result<Option<Self>, OwnershipError>> {
         Box::pin(async move {
             let uses_bucket = config.remote_log_storage_system_enable
                 || config.get(WAREHOUSE_URL).is_some()
@@ -270,7 +270,7 @@ impl Recovery {
                 || image.tiers().next().is_some();
             if !uses_bucket || image.cluster_id().is_empty() {
                 return match take_over {
-                    true => Err("--take-over: this node's cluster has no bucket".to_owned()),
+                    true => Err(OwnershipError::NoBucket),
                     false => Ok(None),
                 };
             }
@@ -289,7 +289,7 @@ impl Recovery {
                 obstacle: None,
             };
             match recovery.examine(config, image, folders, take_over).await {
-                Err(error) if take_over => return Err(format!("--take-over: {error}")),
+                Err(error) if take_over => return Err(OwnershipError::Takeover(Box::new(error))),
                 result => recovery.store_error = result.err(),
             }
             Ok(Some(recovery))
@@ -302,25 +302,22 @@ impl Recovery {
         image: &MetadataImage,
         folders: &[LogFolder],
         take_over: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), OwnershipError> {
         let store = open(config)?;
-        location::check_directory(image, &store.bucket).map_err(|error| error.to_string())?;
+        location::check_directory(image, &store.bucket)?;
         let loaded = Owner::load(&store, &self.cluster, topics_of(image));
         let loaded = tokio::time::timeout(FIRST_RESPONSE_TIMEOUT, loaded).await;
-        let loaded = loaded.map_err(|_| "the object store did not respond in time")?;
-        let owner = loaded.map_err(|error| error.to_string())?;
+        let owner = loaded.map_err(|_| OwnershipError::Unresponsive)??;
         self.obstacle = owner.check_stopped(wall_clock()).err();
         if take_over && owner.claim.is_none() {
-            let confirmed = location::confirm(image, &store).await;
-            confirmed.map_err(|error| error.to_string())?;
+            location::confirm(image, &store).await?;
         }
-        let lost = lost_directory::describe(&store, image, folders).await;
-        self.lost_directories = lost.map_err(|error| error.to_string())?;
+        self.lost_directories = lost_directory::describe(&store, image, folders).await?;
         // Skip this comparison if the cluster has run read-only. Other replicas may then have reused offsets, so the leaders compare their logs with
         // the bucket after the takeover instead.
         if !image.ownership().has_run_read_only {
             let lists = newer_lists(&store, image, folders).await;
-            for (key, newer) in lists.map_err(|error| error.to_string())? {
+            for (key, newer) in lists? {
                 match newer {
                     ListRelation::Continues(head) => {
                         self.heads.push(continue_from(image, key, &head))
@@ -339,8 +336,7 @@ impl Recovery {
             let zxid = Zxid(image.applied().0.saturating_add(SKIPPED_ZXIDS));
             self.ownership = view.take_over(&owner, zxid, rand::random());
             let era = self.ownership.claim.map_or(0, |claim| claim.era);
-            let losses = losses::find(&store, image, folders, era).await;
-            self.losses = losses.map_err(|error| error.to_string())?;
+            self.losses = losses::find(&store, image, folders, era).await?;
             self.takeover = Some((store, owner));
         }
         Ok(())
@@ -359,19 +355,18 @@ impl Recovery {
 
     /// In a takeover, saves the previous owner's backup, and stops the restored clusters that use the same tiers. Call this before appending
     /// `records`, because those records let the brokers claim the bucket themselves.
-    pub fn begin_takeover(&self) -> LocalBoxFuture<'_, Result<(), String>> {
+    pub fn begin_takeover(&self) -> LocalBoxFuture<'_, Result<(), OwnershipError>> {
         Box::pin(async move {
             let Some((store, owner)) = &self.takeover else {
                 return Ok(());
             };
             self.losses.save(store, &self.cluster).await?;
-            let superseded = owner.supersede(store, &self.cluster, wall_clock()).await;
-            superseded.map_err(|error| error.to_string())
+            Ok(owner.supersede(store, &self.cluster, wall_clock()).await?)
         })
     }
 
     /// Writes the claim of a takeover, once `records` are durable.
-    pub async fn claim(&self) -> Result<(), String> {
+    pub async fn claim(&self) -> Result<(), OwnershipError> {
         let Some(((store, owner), claim)) = self.takeover.as_ref().zip(self.ownership.claim) else {
             return Ok(());
         };
@@ -381,7 +376,6 @@ impl Recovery {
             successors: Successors::new(),
             backup_term: owner.backup_term,
         };
-        let stored = body.store(store, &self.cluster, claim).await;
-        stored.map_err(|error| error.to_string())
+        Ok(body.store(store, &self.cluster, claim).await?)
     }
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
+use super::error::OwnershipError;
 use super::losses::{self, Losses};
 use crate::store::{Store, blocking};
 use dohle_controller::tiers::cluster_directory;
@@ -25,12 +26,12 @@ pub(super) struct Work {
     pub(super) saves: bool,
 }
 
-type Task = JoinHandle<(Result<Losses, String>, Instant)>;
+type Task = JoinHandle<(Result<Losses, OwnershipError>, Instant)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Preparation(Mutex<Option<(Work, Task)>>);
 
-async fn run(node: Arc<Node>, store: Store, work: Work) -> Result<Losses, String> {
+async fn run(node: Arc<Node>, store: Store, work: Work) -> Result<Losses, OwnershipError> {
     let image = node.metadata();
     let folders = blocking(move || {
         // The comparison reads segment files by name. If a write fails, it reports the unwritten records as missing.
@@ -47,9 +48,8 @@ async fn run(node: Arc<Node>, store: Store, work: Work) -> Result<Losses, String
         }
         Ok(folders)
     });
-    let folders = folders.await.map_err(|error| error.to_string())?;
-    let losses = losses::find(&store, &image, &folders, work.era).await;
-    let losses = losses.map_err(|error| error.to_string())?;
+    let folders = folders.await?;
+    let losses = losses::find(&store, &image, &folders, work.era).await?;
     if work.saves {
         losses.save(&store, &cluster_directory(&image)).await?;
     }
@@ -63,7 +63,7 @@ impl Preparation {
         node: &Arc<Node>,
         store: &Store,
         work: Work,
-    ) -> Result<Option<Losses>, String> {
+    ) -> Result<Option<Losses>, OwnershipError> {
         let mut slot = self.0.lock().await;
         if let Some((_, other)) = slot.take_if(|(running, _)| *running != work) {
             other.abort();
@@ -79,7 +79,7 @@ impl Preparation {
             return Ok(None);
         };
         *slot = None;
-        match joined.map_err(|error| error.to_string())? {
+        match joined? {
             (_, ended) if ended.elapsed() > RESULT_LIFETIME => Ok(None),
             (result, _) => result.map(Some),
         }

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
 use tokio::time::{Instant, sleep};
 
+use super::error::OwnershipError;
 use super::http::Slot;
 use super::{Gate, POLL_INTERVAL, shared_folder, watch};
 use crate::store::Store;
@@ -30,7 +31,6 @@ use dohle_tiered_logic::{ErrorKind, TierError};
 /// How long a request waits for the first verdict. It suffices for a new claim, for a new store and after a restart, but not after a reboot.
 const PENDING_TIMEOUT: Duration = Duration::from_secs(6);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-const STOPPING: &str = "this broker is stopping";
 
 #[derive(Debug)]
 pub enum NotPermitted {
@@ -38,6 +38,12 @@ pub enum NotPermitted {
     ReadOnly(String),
     /// A later request may succeed.
     Unconfirmed(String),
+}
+
+impl From<OwnershipError> for NotPermitted {
+    fn from(error: OwnershipError) -> Self {
+        Self::Unconfirmed(error.to_string())
+    }
 }
 
 /// A store, and the runtime on which its claims are checked.
@@ -178,20 +184,21 @@ impl BucketOwnership {
     }
 
     /// Starts the gate of the warehouse if necessary.
-    fn store(&self) -> Result<Option<GatedStore>, String> {
+    fn store(&self) -> Result<Option<GatedStore>, OwnershipError> {
         let mut state = self.state.lock();
         let (node, config) = match &*state {
             State::NoStore => return Ok(None),
             State::Running(store, _) => return Ok(Some(store.clone())),
-            State::Stopped => return Err(STOPPING.to_owned()),
-            State::Idle(node, config) => (node.upgrade().ok_or(STOPPING)?, Arc::clone(config)),
+            State::Stopped => return Err(OwnershipError::Stopping),
+            State::Idle(node, config) => (
+                node.upgrade().ok_or(OwnershipError::Stopping)?,
+                Arc::clone(config),
+            ),
         };
-        let Some(bucket) = open_claimed(&node.config()).map_err(|error| error.to_string())? else {
+        let Some(bucket) = open_claimed(&node.config())? else {
             return Ok(None);
         };
-        let runtime = crate::build_runtime().map_err(|error| {
-            format!("cannot start the thread that claims the warehouse: {error}")
-        })?;
+        let runtime = crate::build_runtime().map_err(OwnershipError::Runtime)?;
         let store = Store::new(bucket, config);
         // A warehouse has no segment lists that could confirm it.
         store.is_confirmed.store(true, Relaxed);
@@ -210,12 +217,12 @@ impl BucketOwnership {
 
     /// Fails unless the cluster owns its store, or has none, and the other brokers see a warehouse that is a folder.
     pub async fn permit(&self) -> Result<(), NotPermitted> {
-        let Some((store, runtime)) = self.store().map_err(NotPermitted::Unconfirmed)? else {
+        let Some((store, runtime)) = self.store()? else {
             return Ok(());
         };
         // A renewal holds the gate's lock, so it would delay the heartbeats if it ran on the caller's busy threads.
         let verdict = runtime.spawn(wait_for_verdict(store)).await;
-        verdict.map_err(|_| NotPermitted::Unconfirmed(STOPPING.to_owned()))?
+        verdict.map_err(|_| OwnershipError::Stopping)?
     }
 }
 
@@ -238,9 +245,7 @@ async fn wait_for_verdict(store: Arc<Store>) -> Result<(), NotPermitted> {
         _ => NotPermitted::Unconfirmed(error.message),
     })?;
     match store.gate.as_ref().and_then(|gate| gate.node()) {
-        Some(node) => shared_folder::check(&node, &store)
-            .await
-            .map_err(NotPermitted::Unconfirmed),
+        Some(node) => Ok(shared_folder::check(&node, &store).await?),
         None => Ok(()),
     }
 }

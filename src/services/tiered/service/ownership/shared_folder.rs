@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
+use super::error::OwnershipError;
 use super::shared::bucket_url;
 use crate::sharing::{ask_readers, is_due, refutation};
 use crate::store::Store;
@@ -38,7 +39,7 @@ fn folder(node: &Node) -> Option<PathBuf> {
 }
 
 /// Passes if the probe cannot be written, because the table's own write then reports the error.
-pub(super) async fn check(node: &Node, store: &Store) -> Result<(), String> {
+pub(super) async fn check(node: &Node, store: &Store) -> Result<(), OwnershipError> {
     let Some(folder) = folder(node) else {
         let config = node.config();
         if config.get(WAREHOUSE_URL).is_some() || config.get(CATALOG_URL).is_some() {
@@ -46,7 +47,7 @@ pub(super) async fn check(node: &Node, store: &Store) -> Result<(), String> {
         }
         // The default warehouse is in the store of tiered storage.
         let refutation = refutation(node, store).await.ok().flatten();
-        return refutation.map_or(Ok(()), |error| Err(error.message));
+        return refutation.map_or(Ok(()), |error| Err(error.into()));
     };
     let mut proof = store.sharing.warehouse.lock().await;
     if !is_due(&mut proof, node, WAREHOUSE_URL) {
@@ -63,13 +64,10 @@ pub(super) async fn check(node: &Node, store: &Store) -> Result<(), String> {
     };
     let verdict = ask_readers(&mut proof, node, WAREHOUSE_URL, &request).await;
     let _ = spawn_blocking(move || std::fs::remove_file(file)).await;
-    verdict.map_err(|readers| {
-        format!(
-            "a file that broker {} has written to {} is missing on other brokers ({readers}); \
-             check that {WAREHOUSE_URL} is the same on all brokers, and that all have mounted the same shared folder",
-            node.id,
-            folder.display()
-        )
+    verdict.map_err(|readers| OwnershipError::UnsharedFolder {
+        broker: node.id,
+        folder,
+        readers,
     })
 }
 

@@ -142,6 +142,14 @@ impl BackupReader {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StagingError {
+    #[error(transparent)]
+    Tier(#[from] TierError),
+    #[error("the backup has records of two different logs")]
+    Diverged,
+}
+
 /// The copy of one partition.
 pub(crate) struct Staging<'a> {
     pub(crate) reader: &'a BackupReader,
@@ -345,7 +353,7 @@ impl Staging<'_> {
     }
 
     /// Fails with a loss if the backup is damaged or incomplete.
-    pub(crate) async fn run(&self) -> Result<Part, TierError> {
+    pub(crate) async fn run(&self) -> Result<Part, StagingError> {
         let archive = Archive::in_broker(&self.reader.store, &self.reader.memory, &self.progress);
         let key = format!("{}{PREFIX}segments", self.directory);
         let copied = match self
@@ -384,7 +392,7 @@ impl Staging<'_> {
             since = Instant::now();
         }
         let message = "the topic's records are deleted faster than they can be copied";
-        Err(TierError::new(ErrorKind::Missing, message))
+        Err(TierError::new(ErrorKind::Missing, message).into())
     }
 
     fn check(&self, log: &WholeLog) -> Result<(), TierError> {
@@ -405,7 +413,7 @@ impl Staging<'_> {
         archive: &Archive,
         log: &WholeLog,
         copies: &SegmentCopies,
-    ) -> Result<Option<Part>, TierError> {
+    ) -> Result<Option<Part>, StagingError> {
         let bytes = log.local_bytes().saturating_mul(3).min(LOG_BYTES);
         let _permit = self
             .reader
@@ -452,8 +460,7 @@ impl Staging<'_> {
         let mut notes = current.warnings.clone();
         let has_diverged = pieces.stager.has_diverged();
         if has_diverged && !self.restore.skips_missing {
-            let message = "the backup has records of two different logs, as after an unclean election. To restore those before the difference, add --skip-missing";
-            return Err(TierError::new(ErrorKind::Missing, message));
+            return Err(StagingError::Diverged);
         }
         let (staged, last) = pieces
             .stager

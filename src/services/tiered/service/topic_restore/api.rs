@@ -96,12 +96,6 @@ pub enum Refusal {
     Failed(String),
 }
 
-impl From<String> for Refusal {
-    fn from(message: String) -> Self {
-        Self::Failed(message)
-    }
-}
-
 impl PeerRequest for Request {
     const NAME: &'static str = "tiered.restore";
     const TAG: i32 = 9422;

@@ -7,8 +7,11 @@ use futures_util::future::BoxFuture;
 
 use super::Restorer;
 use super::api::{Preview, Wanted};
-use super::preview::{Visibility, limited, retention_problem, span};
+use super::error::RestoreError;
+use super::obstacle::{Obstacle, span};
+use super::preview::{Visibility, limited, retention_problem};
 use super::sources::{LogSummary, log_summary, overrides, plan_all};
+use super::terms::Terms;
 use crate::restore::staging::BackupReader;
 use dohle_base::config::{self, TopicConfig};
 use dohle_base::types::{Offset, PartitionId, TimestampMs};
@@ -66,7 +69,7 @@ impl PlannedLog {
     }
 }
 
-fn damage_and_gaps(logs: &[PlannedLog]) -> (Vec<String>, Vec<String>) {
+fn damage_and_gaps(logs: &[PlannedLog], terms: &Terms) -> (Vec<String>, Vec<String>) {
     let (mut seen, mut damage, mut missing) = (BTreeSet::new(), Vec::new(), Vec::new());
     for (index, log) in logs.iter().enumerate() {
         let new = log.warnings.iter().filter(|warning| seen.insert(*warning));
@@ -78,7 +81,7 @@ fn damage_and_gaps(logs: &[PlannedLog]) -> (Vec<String>, Vec<String>) {
             )
         }));
         missing.extend(log.omitted.iter().map(|omitted| {
-                format!("partition {index}: the deleted {} are not restored, because their tombstones may have expired since. To restore them anyway, add --skip-missing", span(omitted))
+                format!("partition {index}: the deleted {} are not restored, because their tombstones may have expired since. To restore them anyway, {} {}", span(omitted), terms.add, terms.skip_missing)
             }));
         missing.extend(log.dropped.iter().map(|dropped| {
                 format!("partition {index}: the deleted {} are no longer in the bucket. Either the partition had too many deletions, or their objects were removed", span(dropped))
@@ -89,7 +92,12 @@ fn damage_and_gaps(logs: &[PlannedLog]) -> (Vec<String>, Vec<String>) {
 }
 
 /// Says which deleted records come back, and which do not.
-pub(super) fn describe(partitions: &[History], point: StartingPoint, preview: &mut Preview) {
+pub(super) fn describe(
+    partitions: &[History],
+    point: StartingPoint,
+    terms: &Terms,
+    preview: &mut Preview,
+) {
     let count = undeleted(partitions, point);
     preview.undeleted_offsets = Some(count);
     let which = match point {
@@ -109,7 +117,7 @@ pub(super) fn describe(partitions: &[History], point: StartingPoint, preview: &m
         .extend((count > 0).then(|| format!("the restore brings back {count} offsets {which}")));
     let earlier = undeleted(partitions, StartingPoint::Earliest) - count;
     preview.warnings.extend((earlier > 0).then(|| {
-        format!("{earlier} offsets that were deleted earlier are not restored; to include them, add --deleted-since with a time or with all, before you replace the topic")
+        format!("{earlier} offsets that were deleted earlier are not restored; to include them, {}, before you replace the topic", terms.add_deleted_since)
     }));
 }
 
@@ -163,6 +171,7 @@ impl Restorer {
         wanted: &Wanted,
         restore: &Restore,
         config: &TopicConfig,
+        terms: &Terms,
         preview: &mut Preview,
     ) -> Result<Vec<PlannedLog>, TierError> {
         let (source, now) = (&restore.source, self.node.now());
@@ -191,7 +200,7 @@ impl Restorer {
         let mut partitions =
             Vec::from_iter(logs.iter_mut().map(|log| std::mem::take(&mut log.history)));
         let point = self.starting_point(wanted, restore, &mut partitions);
-        describe(&partitions, point, preview);
+        describe(&partitions, point, terms, preview);
         let image = self.node.metadata();
         let earlier = Lineage::of(&image, source.id)
             .0
@@ -201,10 +210,8 @@ impl Restorer {
             wanted.deleted_since.is_some() && image.has_service_record::<DeletedTopic>(id)
         });
         if let Some(id) = earlier.next() {
-            let text = format!(
-                "topic {} was restored before, and records that were deleted before that remain under its earlier id; restore them with --id {id} --as NAME",
-                wanted.topic
-            );
+            let topic = wanted.topic.clone();
+            let text = Obstacle::UnderEarlierId { topic, id }.render(terms);
             match preview.undeleted_offsets {
                 Some(0) => preview.obstacles.push(text),
                 _ => preview.warnings.push(text),
@@ -223,12 +230,15 @@ impl Restorer {
         visible: Visibility,
         restore: &mut Restore,
         preview: &mut Preview,
-    ) -> Result<(), String> {
+    ) -> Result<(), RestoreError> {
         let config = config::topic::resolve(&self.node.config(), &overrides(&restore.target));
-        let planned = self.plan_logs(wanted, restore, &config, preview).await;
+        let terms = visible.terms;
+        let planned = self
+            .plan_logs(wanted, restore, &config, terms, preview)
+            .await;
         let logs = planned.map_err(|error| match error.is_loss() {
-            true => format!("the backup is incomplete: {error}. Recover the object, or add --skip-missing to restore the remaining records"),
-            false => format!("cannot read the backup: {error}"),
+            true => Obstacle::MissingObject(error).into(),
+            false => RestoreError::UnreadableBackup(error),
         })?;
         preview.source = self.restorable(
             &restore.source,
@@ -239,25 +249,23 @@ impl Restorer {
             .iter()
             .map(|log| (log.offsets.start.0, log.offsets.end.0))
             .collect();
-        let (damage, missing) = damage_and_gaps(&logs);
+        let (damage, missing) = damage_and_gaps(&logs, terms);
         let total = preview.source.bytes;
         if total == 0 {
-            return Err(format!(
-                "the backup in {} has no records of topic {}{}",
-                restore.source.cluster,
-                wanted.topic,
-                damage
-                    .first()
-                    .or(preview.warnings.first())
-                    .map_or(String::new(), |first| format!("; {first}"))
-            ));
+            return Err(RestoreError::EmptyBackup {
+                cluster: restore.source.cluster.clone(),
+                topic: wanted.topic.clone(),
+                warning: damage.first().or(preview.warnings.first()).cloned(),
+            });
         }
         preview.warnings.extend(limited(missing));
         match wanted.skip_missing {
             true => preview.warnings.extend(limited(damage)),
-            false => preview.obstacles.extend(limited(damage).into_iter().map(|damage| {
-                format!("the backup is incomplete: {damage}. To restore the remaining records, add --skip-missing")
-            })),
+            false => preview.obstacles.extend(
+                limited(damage)
+                    .into_iter()
+                    .map(|damage| Obstacle::IncompleteBackup(damage).render(terms)),
+            ),
         }
         let sums = logs.iter().fold([0; 2], |[certain, estimate], log| {
             let [own_certain, own_estimate] = log.expiring_bytes;
@@ -272,10 +280,11 @@ impl Restorer {
             retention_problem(shown, restore, expiring, returning)
         });
         match problems {
-            [Err(obstacle), _] => preview.obstacles.push(obstacle),
+            [Err(obstacle), _] => preview.obstacles.push(obstacle.render(terms)),
             // The copy decides, because it reads every timestamp.
             [Ok(_), Err(problem)] => preview.warnings.push(format!(
-                "samples suggest that the restore will fail: {problem}"
+                "samples suggest that the restore will fail: {}",
+                problem.render(terms)
             )),
             [Ok(_), Ok(warning)] => preview.warnings.extend(warning),
         }

@@ -11,6 +11,7 @@ use futures_util::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use super::error::RestoreError;
 use super::preview::limited;
 use dohle_base::types::{LeaderEpoch, PartitionId, TopicId};
 use dohle_node::Node;
@@ -103,7 +104,7 @@ async fn ask_all(
     node: &Node,
     topic: &str,
     except: Option<TopicId>,
-) -> Result<Vec<TopicResponse>, String> {
+) -> Result<Vec<TopicResponse>, RestoreError> {
     let (image, topic) = (node.metadata(), topic.to_owned());
     let except = except.map(|id| id.to_string());
     let (request, mut sent) = (&TopicRequest { topic, except }, Vec::new());
@@ -112,7 +113,7 @@ async fn ask_all(
         sent.push(async move {
             match timeout(REQUEST_TIMEOUT, peer_requests::send(node, id, request)).await {
                 Ok(Ok(response)) => Ok(response.value),
-                _ => Err(format!("broker {id} does not respond")),
+                _ => Err(RestoreError::Unresponsive(id)),
             }
         });
     }
@@ -120,18 +121,21 @@ async fn ask_all(
 }
 
 /// Whether `topic` has this id on all brokers. Until then, a group coordinator may still delete the offsets of that name.
-pub(super) async fn all_know(node: &Node, topic: &str, id: TopicId) -> Result<bool, String> {
+pub(super) async fn all_know(node: &Node, topic: &str, id: TopicId) -> Result<bool, RestoreError> {
     let (responses, id) = (ask_all(node, topic, None).await?, Some(id.to_string()));
     Ok(responses.iter().all(|response| response.id == id))
 }
 
 /// Fails unless all brokers respond. Only then can they keep the records that a replaced topic has beyond the copy.
-pub(super) async fn check_all_respond(node: &Node, topic: &str) -> Result<(), String> {
+pub(super) async fn check_all_respond(node: &Node, topic: &str) -> Result<(), RestoreError> {
     ask_all(node, topic, None).await.map(drop)
 }
 
 /// A partition of the existing `topic` that has an open transaction.
-pub(super) async fn open_transaction(node: &Node, topic: &str) -> Result<Option<i32>, String> {
+pub(super) async fn open_transaction(
+    node: &Node,
+    topic: &str,
+) -> Result<Option<i32>, RestoreError> {
     let responses = ask_all(node, topic, None).await?;
     Ok(responses.iter().find_map(|own| own.undecided_partition))
 }
@@ -165,7 +169,7 @@ async fn consumers(
     topic: &str,
     except: Option<TopicId>,
     names_clients: bool,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, RestoreError> {
     let mut consumers = BTreeSet::new();
     for response in ask_all(node, topic, except).await? {
         consumers.extend(response.consumers);
@@ -186,7 +190,7 @@ pub(super) async fn consumer_obstacle(
     node: &Node,
     topic: &str,
     names_clients: bool,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, RestoreError> {
     Ok(consumers(node, topic, None, names_clients).await?.map(|consumers| {
         format!("these consumers of topic {topic} are connected, and would skip records: {consumers}. Stop them, and retry once their connections have closed")
     }))

@@ -15,15 +15,16 @@ use super::Restorer;
 use super::api::{Preview, Restorable, Wanted};
 use super::backup_plan::{describe, returning_bytes};
 use super::brokers::ABORTED_TRANSACTIONS;
+use super::error::RestoreError;
 use super::loader::{Loader, local};
-use super::preview::{Visibility, limited, retention_problem, span};
+use super::obstacle::{Obstacle, span, unsaved_records};
+use super::preview::{Visibility, limited, retention_problem};
 use super::sources::trimmed_topics;
 use super::tasks::{Failure, fatal};
 use crate::kept::{periods, requests};
-use dohle_base::kept_log::DAMAGED;
 use dohle_base::types::{NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicId};
 use dohle_controller::MetadataImage;
-use dohle_controller::kept_topics::{DELETION_GRACE_OPTION, KeptPartition, KeptTopic, Trim, Trims};
+use dohle_controller::kept_topics::{KeptPartition, KeptTopic, Trim, Trims};
 use dohle_controller::tiers::cluster_directory;
 use dohle_controller::topic_restore::Holders;
 use dohle_explain::listed;
@@ -224,7 +225,7 @@ impl Restorer {
         visible: Visibility,
         restore: &mut Restore,
         preview: &mut Preview,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, RestoreError> {
         let (image, source, now) = (
             self.node.metadata(),
             restore.source.clone(),
@@ -257,13 +258,18 @@ impl Restorer {
             return Ok(false);
         }
         let point = self.starting_point(wanted, restore, &mut histories);
-        describe(&histories, point, preview);
-        preview.obstacles.extend(obstacle);
+        let terms = visible.terms;
+        describe(&histories, point, terms, preview);
+        preview
+            .obstacles
+            .extend(obstacle.map(|obstacle| obstacle.render(terms)));
         match wanted.skip_missing {
             true => preview.warnings.extend(problems),
-            false => preview.obstacles.extend(problems.into_iter().map(|problem| {
-                format!("the kept files are incomplete: {problem}. To restore the remaining records, add --skip-missing")
-            })),
+            false => preview.obstacles.extend(
+                problems
+                    .into_iter()
+                    .map(|problem| Obstacle::IncompleteFiles(problem).render(terms)),
+            ),
         }
         let parts = Vec::from_iter(found.iter().zip(&histories).map(|(own, history)| {
             let part = own
@@ -282,9 +288,9 @@ impl Restorer {
         let unavailable = limited(unavailable.collect());
         let absent = absent_brokers(&image, &found)
             .filter(|_| !unavailable.is_empty() && !wanted.skip_missing);
-        preview.obstacles.extend(absent.map(|brokers| {
-            format!("some deleted records are unavailable, and brokers that may keep them are not running; start broker {brokers}. To restore the remaining records, add --skip-missing")
-        }));
+        preview
+            .obstacles
+            .extend(absent.map(|brokers| Obstacle::AbsentBrokers(brokers).render(terms)));
         preview.warnings.extend(unavailable);
         preview.warnings.extend(transaction_warning(&parts));
         let (total, expiring) = parts.iter().fold((0, 0), |(total, expiring), part| {
@@ -309,13 +315,13 @@ impl Restorer {
             returning,
         ) {
             Ok(warning) => preview.warnings.extend(warning),
-            Err(obstacle) => preview.obstacles.push(obstacle),
+            Err(obstacle) => preview.obstacles.push(obstacle.render(terms)),
         }
         (preview.reads_files, preview.local_bytes) = (true, total);
         Ok(true)
     }
 
-    fn files_obstacle(image: &MetadataImage, restore: &Restore) -> Option<String> {
+    fn files_obstacle(image: &MetadataImage, restore: &Restore) -> Option<RestoreError> {
         let is_enabled = periods::period_ms(image) > 0;
         let old = image.topic_by_id(restore.replaces?)?;
         let keeps_records = restore.merges || old.id == restore.source.id;
@@ -323,21 +329,16 @@ impl Restorer {
             .partitions()
             .filter_map(|(index, _)| image.tier((old.id, index)));
         if restore.merges && heads.any(|head| head.live_list().is_some()) {
-            return Some(format!(
-                "topic {} has tiered records, which cannot follow records from kept files; restore under another name with --as",
-                old.name
-            ));
+            return Some(Obstacle::MergesTieredRecords(old.name.to_string()).into());
         }
-        (keeps_records && !is_enabled).then(|| {
-            format!("the replicas must keep the records of topic {} while it is replaced; set {DELETION_GRACE_OPTION} again", old.name)
-        })
+        (keeps_records && !is_enabled).then(|| RestoreError::NoGracePeriod(old.name.to_string()))
     }
 
     /// Waits until the backup has the deleted records that only the replicas had. Returns a warning if the operator accepts their absence.
     pub(super) async fn await_kept_files(
         &self,
         restore: &Restore,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, RestoreError> {
         let (source, started) = (&restore.source, Instant::now());
         loop {
             let image = self.node.metadata();
@@ -357,14 +358,9 @@ impl Restorer {
                 return Ok(None);
             };
             if started.elapsed() >= BACKUP_WAIT {
-                let problem = format!(
-                    "the backup has not copied all deleted records of partition {index} from its replicas yet"
-                );
                 return match restore.skips_missing {
-                    true => Ok(Some(problem)),
-                    false => Err(format!(
-                        "{problem}. Start any replicas that are down, see `dohle explain`, and retry. To restore the remaining records, add --skip-missing"
-                    )),
+                    true => Ok(Some(unsaved_records(index))),
+                    false => Err(Obstacle::UnsavedRecords(index).into()),
                 };
             }
             tokio::time::sleep(BACKUP_POLL_INTERVAL).await;
@@ -386,10 +382,8 @@ impl Restorer {
         let mut next = offsets.start;
         while next < offsets.end {
             let (end, batches) = match requests::read(&self.node, origin, index, next).await {
-                Err(error) if error.contains(DAMAGED) => {
-                    return Err(fatal(format!(
-                        "partition {index}: {error}. Nothing was changed"
-                    )));
+                Err(error) if error.is_loss() => {
+                    return Err(fatal(RestoreError::PartitionLost(index, error)));
                 }
                 read => read?,
             };
@@ -433,9 +427,9 @@ impl Restorer {
                 None => image.topic_by_id(source.0).is_none() || found.choice().is_some(),
             };
             return Err(if is_final {
-                fatal(format!("{problem}. Nothing was changed"))
+                Failure::Final(format!("{problem}. Nothing was changed").into())
             } else {
-                problem.into()
+                Failure::Retriable(problem.into())
             });
         }
         let Some(choice) = found.choice() else {
@@ -526,12 +520,7 @@ impl Restorer {
         log: &StagedLog,
         (offset, shift): (Offset, i64),
     ) -> Result<(Offset, Bytes), TierError> {
-        let (end, batches) = requests::read(&self.node, origin, index, offset)
-            .await
-            .map_err(|error| match error.contains(DAMAGED) {
-                true => TierError::new(ErrorKind::Damaged, error),
-                false => local(error),
-            })?;
+        let (end, batches) = requests::read(&self.node, origin, index, offset).await?;
         let log = StagedLog {
             end: offset.plus(shift),
             ..log.clone()
@@ -564,9 +553,7 @@ impl Restorer {
         let mut loader = Loader::new(partition, log.start).await?;
         let mut next = loader.end.max(log.start);
         while next < log.records_end {
-            let (end, batches) = requests::read(&self.node, &files.origin, index, next)
-                .await
-                .map_err(local)?;
+            let (end, batches) = requests::read(&self.node, &files.origin, index, next).await?;
             let mut batches = batches_before(&batches, log.records_end).to_vec();
             // DeleteRecords can start a log in the middle of a batch.
             let first = BatchHeader::parse(&batches).map_or(log.start, |first| first.base_offset);

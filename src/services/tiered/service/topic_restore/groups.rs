@@ -7,6 +7,8 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 
 use super::Restorer;
+use super::error::{RestoreError, redacted};
+use super::obstacle::Obstacle;
 use crate::grace;
 use crate::kept::{periods, requests};
 use dohle_base::config::topic::resolve;
@@ -50,9 +52,8 @@ pub(super) struct AffectedGroups {
 impl AffectedGroups {
     pub(super) fn obstacle(&self) -> Option<Note> {
         let members = (!self.with_members.is_empty()).then(|| members_error(&self.with_members));
-        members.or(self.commit_problem.map(|cause| {
-            format!("the groups' offsets cannot be restored now, because {cause}. Retry later, or restore under another name with --as").into()
-        }))
+        let problem = self.commit_problem.map(Obstacle::GroupsUnavailable);
+        members.or(problem.map(|obstacle| RestoreError::from(obstacle).into()))
     }
 }
 
@@ -89,14 +90,14 @@ fn members_error(groups: &[String]) -> Note {
     Note::about(groups, text)
 }
 
-/// Describes an error without its subject and the broker's message. Both can name any group or topic of the cluster, because this client is a node.
-fn cause(error: &ClientError) -> String {
+/// The user gets only the redacted error.
+fn log_failure(error: &ClientError) {
     dohle_base::debug!(%error, "a request about a group failed during a topic restore");
-    match error {
-        ClientError::Refused { refusal, .. } => refusal.code.to_string(),
-        ClientError::Other(_) => "a coordinator's response is incomplete".to_owned(),
-        connection => connection.to_string(),
-    }
+}
+
+fn cause(error: &ClientError) -> String {
+    log_failure(error);
+    redacted(error)
 }
 
 /// How one group uses a topic.
@@ -152,8 +153,8 @@ async fn use_of(
 }
 
 impl Restorer {
-    pub(super) fn client(&self) -> Result<Client, String> {
-        self.node.client().map_err(|error| error.to_string())
+    pub(super) fn client(&self) -> Result<Client, RestoreError> {
+        Ok(self.node.client()?)
     }
 
     /// The offsets that the coordinators keep for a deleted topic. The outer `None` means that they keep none.
@@ -179,11 +180,11 @@ impl Restorer {
         &self,
         restore: &Restore,
         affected: &mut AffectedGroups,
-    ) -> Result<GroupOffsets, String> {
+    ) -> Result<GroupOffsets, RestoreError> {
         let (source, mut offsets, mut covered) = (&restore.source, GroupOffsets::default(), 0);
         if let Some(store) = self.store.as_ref().filter(|_| !restore.reads_files) {
             let saved = grace::load_offsets(store, &source.cluster, source.id).await;
-            (offsets, covered) = saved.map_err(|error| error.to_string())?;
+            (offsets, covered) = saved?;
         }
         let count = self
             .node
@@ -290,7 +291,7 @@ impl Restorer {
         restore: &Restore,
         logs: &[Range<Offset>],
         seams: &[Seam],
-    ) -> Result<AffectedGroups, String> {
+    ) -> Result<AffectedGroups, RestoreError> {
         if !restore.takes_over_name() {
             return Ok(AffectedGroups::default());
         }
@@ -299,8 +300,10 @@ impl Restorer {
         if source.deleted_at.is_some() {
             original = self.deleted_offsets(restore, &mut affected).await?;
         }
-        let failed =
-            |error: ClientError| format!("cannot read the groups' offsets: {}", cause(&error));
+        let failed = |error: ClientError| {
+            log_failure(&error);
+            RestoreError::GroupOffsets(error)
+        };
         let (client, lacked_coordinator) = (&self.client()?, lacks_coordinator(&self.node));
         let groups = client.groups().await.map_err(failed)?;
         let listed = BTreeSet::from_iter(groups.iter().map(|own| &own.group));

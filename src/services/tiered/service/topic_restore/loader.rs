@@ -23,14 +23,14 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(15);
 const READY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Waits until the high watermark reaches `offset`. This paces a leader to its followers and its disk.
-pub(crate) async fn replicated(partition: &Partition, offset: Offset) -> Result<(), String> {
+pub(crate) async fn replicated(partition: &Partition, offset: Offset) -> Result<(), TierError> {
     let started = Instant::now();
     while partition.offsets().high_watermark < offset {
         if started.elapsed() > REPLICATION_TIMEOUT {
-            return Err(format!(
+            return Err(local(format!(
                 "partition {}: waiting for min.insync.replicas replicas to be in sync",
                 partition.index
-            ));
+            )));
         }
         sleep(POLL_INTERVAL.max(started.elapsed() / 8)).await;
     }
@@ -111,6 +111,6 @@ impl Loader {
     pub(super) async fn append_paced(&mut self, batches: Bytes) -> Result<(), TierError> {
         let previous = self.end;
         self.append(batches).await?;
-        replicated(&self.partition, previous).await.map_err(local)
+        replicated(&self.partition, previous).await
     }
 }

@@ -11,7 +11,7 @@ use maud::{Markup, html};
 
 use super::Restores;
 use super::api::{self, Preview, Refusal, Reply, Request, Restorable, Status, Wanted};
-use super::form_terms::in_form_terms;
+use super::terms::FORM;
 use crate::TieredStorage;
 use dohle_client::config_units::to_checked_value;
 use dohle_client::log_position::show;
@@ -83,14 +83,14 @@ fn send(
     let (restores, user) = (Arc::clone(restores), User(viewer.caller().clone()));
     Box::pin(async move {
         restores
-            .serve(&user, request)
+            .serve(&user, request, FORM)
             .await
             .map_err(|refusal| match refusal {
                 Refusal::Denied(permission) => {
                     dohle_net::http_audit::note_denial();
                     PageError::Disabled(format!("permission denied: you need {permission}"))
                 }
-                Refusal::Failed(message) => PageError::Conflict(in_form_terms(&message)),
+                Refusal::Failed(message) => PageError::Conflict(message),
             })
     })
 }
@@ -175,7 +175,7 @@ fn status_table(viewer: &dyn Viewer, statuses: &[Status]) -> Markup {
                 _ => Tone::Plain,
             };
             td { (status.name) } td { (status.topic) } td { (badge(tone, &status.progress())) } td { (show(status.time)) }
-            td { @for note in &status.notes { div { (in_form_terms(note)) } } }
+            td { @for note in &status.notes { div { (note) } } }
             td { @if matches!(status.state, api::State::Copying | api::State::Comparing) { (viewer.button(&CANCEL, &status.name)) } }
         } } }
     } } }
@@ -293,8 +293,8 @@ impl TieredStorage {
                 }
                 p { @for (key, value) in &preview.configs { code { (key) "=" (value) } " " } }
                 @for (group, outcome) in preview.groups.iter().take(MAX_ROWS) { p { "Group " (group) " " (outcome) "." } }
-                @for text in &preview.warnings { (warning(&in_form_terms(text))) }
-                @for text in &preview.obstacles { p.problem { (in_form_terms(text)) } }
+                @for text in &preview.warnings { (warning(text)) }
+                @for text in &preview.obstacles { p.problem { (text) } }
                 @if preview.replaces.is_some() && preview.obstacles.is_empty() {
                     (warning(&format!("The existing topic {} is deleted once the backup is verified.", preview.name)))
                     (form.typed_name())

@@ -1,7 +1,6 @@
 //! Plans a restore without changing anything, and finds what it would lose.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -10,12 +9,17 @@ use tokio::time::timeout;
 use super::Restorer;
 use super::api::{Preview, STALE_BACKUP, Wanted};
 use super::brokers::{self, ABORTED_TRANSACTIONS, STORED_POSITIONS};
+use super::error::{DROPS_TABLE, RestoreError};
+use super::obstacle::{Advice, Expiry, Obstacle, span};
 use super::sources::overrides;
+use super::terms::Terms;
 use crate::backup::requests::BackupRequest;
 use crate::ownership::shared::wait_for_permit;
 use dohle_base::config::{self, TopicConfig};
 use dohle_base::internal_topics::{METADATA_TOPIC, SCHEMAS, TRANSACTION_STATE};
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, TopicId, TopicPartition, random_uuid};
+use dohle_base::types::{
+    LeaderEpoch, NodeId, Offset, PartitionId, TopicId, TopicPartition, random_uuid,
+};
 use dohle_client::{FoundOffsets, When};
 use dohle_controller::lineage::Lineage;
 use dohle_controller::records::ConfigResourceType;
@@ -36,11 +40,7 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(20);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A list of problems names this many partitions.
 const MAX_LISTED: usize = 10;
-const NEW_TABLE: &str = "to write all records to a new table, add --config iceberg.enable=true --config iceberg.table.name=NAME";
-const DROPS_TABLE: &str = "iceberg.delete.with.topic";
-
-pub(super) const DISCARD_ADVICE: &str = "Stop its producers and retry, restore under another name with --as, or accept the loss with --discard-records";
-const MERGE_ADVICE: &str = "Keep them with --merge, restore under another name with --as, or accept the loss with --discard-records";
+const NEW_TABLE: &str = "to write all records to a new table";
 
 /// How an existing topic relates to the restored log.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,17 +52,14 @@ enum Overlap {
     Extended,
 }
 
-/// The facts that a preview may show to its user.
+/// The facts that a preview may show to its user, and the terms in which it gives advice.
 #[derive(Clone, Copy)]
 pub(super) struct Visibility {
     /// Clients and disks, which need `Describe` on the cluster.
     pub(super) cluster: bool,
     /// The topic's configs, which need `DescribeConfigs` on it.
     pub(super) configs: bool,
-}
-
-pub(super) fn span(offsets: &Range<Offset>) -> String {
-    format!("offsets {} to {}", offsets.start, offsets.end.0 - 1)
+    pub(super) terms: &'static Terms,
 }
 
 /// Shortens a list that has a line for each partition.
@@ -80,26 +77,20 @@ pub(super) fn retention_problem(
     restore: &Restore,
     expiring: u64,
     total: u64,
-) -> Result<Option<String>, String> {
-    let values = shown.map_or_else(String::new, |config| {
-        let (ms, size) = (config.retention_ms, config.retention_bytes);
-        format!(" (retention.ms={ms}, retention.bytes={size})")
-    });
-    let message = format!(
-        "the topic's retention{values} would delete {} of the restored {} at once",
-        bytes(expiring),
-        bytes(total)
-    );
+) -> Result<Option<String>, Obstacle> {
+    let expiry = Expiry {
+        limits: shown.map(|config| (config.retention_ms, config.retention_bytes)),
+        expiring_bytes: expiring,
+        total_bytes: total,
+    };
     match expiring > total / 2 && !restore.has_own_retention {
-        true => Err(format!(
-            "{message}. Restore it with another one, such as --config retention.ms=30d"
-        )),
-        false => Ok((expiring > 0).then_some(message)),
+        true => Err(Obstacle::Retention(expiry)),
+        false => Ok((expiring > 0).then(|| expiry.to_string())),
     }
 }
 
 /// Why the brokers that are running could not complete the new topic.
-pub(super) fn availability_problem(node: &Node, restore: &Restore) -> Option<String> {
+pub(super) fn availability_problem(node: &Node, restore: &Restore) -> Option<Obstacle> {
     let config = config::topic::resolve(&node.config(), &overrides(&restore.target));
     let image = node.metadata();
     let brokers = || image.brokers().filter(|broker| broker.takes_replicas());
@@ -108,9 +99,7 @@ pub(super) fn availability_problem(node: &Node, restore: &Restore) -> Option<Str
         .min(restore.target.replicas.into());
     let needed = usize::try_from(needed).unwrap_or(1).min(brokers().count());
     let active = brokers().filter(|broker| broker.is_active()).count();
-    (active < needed).then(|| {
-        format!("only {active} brokers are running, which is fewer than the topic's min.insync.replicas. Start the others, or lower min.insync.replicas with --config")
-    })
+    (active < needed).then_some(Obstacle::TooFewBrokers { active })
 }
 
 /// Assumes that the replicas are spread evenly, and that the other brokers have as much free space as this one.
@@ -177,42 +166,35 @@ pub(super) fn replacement_obstacle(
     node: &Node,
     restore: &Restore,
     old: &TopicImage,
-) -> Option<String> {
-    let (name, count, restored) = (
-        &old.name,
-        old.partition_count(),
-        restore.target.epochs.len(),
-    );
+) -> Option<RestoreError> {
+    let (name, topic) = (&old.name, old.name.to_string());
+    let (existing, restored) = (old.partition_count(), restore.target.epochs.len());
     let loss = match restore.skips_missing {
-        true => Some(format!(
-            "with --skip-missing, the backup may lack records that topic {name} has"
-        )),
-        false => (count > restored)
-            .then(|| format!("topic {name} has {count} partitions, but the backup has {restored}")),
+        true => Some(Obstacle::MayLackRecords(topic)),
+        false => (existing > restored).then_some(Obstacle::MorePartitions {
+            topic,
+            existing,
+            restored,
+        }),
     };
-    let loss = loss.filter(|_| !restore.discards_records);
-    let loss = loss.map(|loss| {
-        format!("{loss}. Restore under another name with --as, or add --discard-records")
-    });
+    let loss = loss
+        .filter(|_| !restore.discards_records)
+        .map(RestoreError::from);
     let image = node.metadata();
     let drops_table = image
         .configs(ConfigResourceType::Topic, name)
         .get(DROPS_TABLE);
     let drops_table = drops_table.filter(|value| value.trim().eq_ignore_ascii_case("true"));
-    let table = drops_table.map(|_| {
-        format!(
-            "replacing topic {name} would drop its Iceberg table. Set {DROPS_TABLE}=false first"
-        )
-    });
+    let table = drops_table.map(|_| RestoreError::DropsTable(name.to_string()));
     loss.or(table)
-        .or_else(|| availability_problem(node, restore))
+        .or_else(|| availability_problem(node, restore).map(RestoreError::from))
 }
 
 /// The next step if the replaced topic has an open transaction. `None` if the restore may discard that transaction.
-pub(super) fn transaction_advice(restore: &Restore) -> Option<&'static str> {
+pub(super) fn transaction_advice(restore: &Restore) -> Option<Advice> {
     match restore.merges {
-        true => Some("Pause its transactional producers, and retry"),
-        false => (!restore.discards_records).then_some(DISCARD_ADVICE),
+        true => Some(Advice::PauseTransactions),
+        false => (!restore.discards_records).then_some(Advice::StopProducers),
     }
 }
 
@@ -221,25 +203,23 @@ fn merge_obstacle(
     restore: &Restore,
     old: &TopicImage,
     has_records: bool,
-) -> Option<String> {
+) -> Option<RestoreError> {
     if Lineage::of(image, old.id)
         .ancestor(restore.source.id)
         .is_some()
     {
-        return Some(format!(
-            "topic {} was restored from this backup, so a merge would add its records a second time",
-            old.name
-        ));
+        return Some(RestoreError::AlreadyMerged(old.name.to_string()));
     }
-    (restore.target.name == SCHEMAS && has_records).then(|| {
-        format!(
-            "the registry has issued schema ids since topic {SCHEMAS} was deleted, and a merge would give one id two schemas. Export the new schemas, replace the topic with --replace --discard-records, and register them again"
-        )
-    })
+    (restore.target.name == SCHEMAS && has_records).then(|| Obstacle::MergesSchemaIds.into())
 }
 
 /// Names the options of a different topic that the restored one does not have. Their values need `DescribeConfigs`.
-fn replaced_options(image: &MetadataImage, old: &TopicImage, restore: &Restore) -> Vec<String> {
+fn replaced_options(
+    image: &MetadataImage,
+    old: &TopicImage,
+    restore: &Restore,
+    terms: &Terms,
+) -> Vec<String> {
     let (own, name) = (
         image.configs(ConfigResourceType::Topic, &old.name),
         &old.name,
@@ -249,12 +229,16 @@ fn replaced_options(image: &MetadataImage, old: &TopicImage, restore: &Restore) 
     });
     let differing = Vec::from_iter(differing.map(|(key, _)| key.to_string()));
     let options = (!differing.is_empty()).then(|| {
-        format!("topic {name} gets the backup's options, and loses its own {}; to keep one, add --config", limited(differing).join(", "))
+        format!(
+            "topic {name} gets the backup's options, and loses its own {}; to keep one, {}",
+            limited(differing).join(", "),
+            terms.add_config
+        )
     });
     let table = own.get("iceberg.enable").is_some_and(|value| value.as_str() == "true").then(|| {
         match restore.merges && restore.continues_source(image) {
-            true => format!("the table of the existing topic {name} does not get the restored records if it is in upsert mode, or has not recorded its gaps; {NEW_TABLE}"),
-            false => format!("a table that the existing topic {name} has created or taken over does not get the restored records; {NEW_TABLE}"),
+            true => format!("the table of the existing topic {name} does not get the restored records if it is in upsert mode, or has not recorded its gaps; {NEW_TABLE}, {}", terms.add_new_table),
+            false => format!("a table that the existing topic {name} has created or taken over does not get the restored records; {NEW_TABLE}, {}", terms.add_new_table),
         }
     });
     options.into_iter().chain(table).collect()
@@ -266,7 +250,7 @@ impl Restorer {
         &self,
         image: &MetadataImage,
         runs_round: bool,
-    ) -> Result<Option<String>, String> {
+    ) -> Result<Option<String>, RestoreError> {
         let active = image.brokers().filter(|broker| broker.is_active());
         let brokers: Vec<NodeId> = active.map(|broker| broker.id).collect();
         let mut is_current = true;
@@ -286,15 +270,9 @@ impl Restorer {
             for (broker, response) in brokers.iter().zip(join_all(sent).await) {
                 match response {
                     Ok(Ok(response)) if response.value => {}
-                    Ok(Ok(_)) if !runs_round => {
-                        return Err(format!(
-                            "broker {broker} has no object store; set remote.log.storage.url on all brokers"
-                        ));
-                    }
+                    Ok(Ok(_)) if !runs_round => return Err(RestoreError::NoStore(*broker)),
                     Ok(Err(PeerError::Unsupported)) => {
-                        return Err(format!(
-                            "broker {broker} does not support topic restores, or denies this node ClusterAction"
-                        ));
+                        return Err(RestoreError::Unsupported(*broker));
                     }
                     _ => is_current &= !runs_round,
                 }
@@ -310,34 +288,24 @@ impl Restorer {
         image: &MetadataImage,
         wanted: &Wanted,
         source: Source,
-    ) -> Result<Restore, String> {
+    ) -> Result<Restore, RestoreError> {
         let name = &wanted.name;
         let existing = image.topic(name);
         match existing {
             _ if is_internal(name) || name == METADATA_TOPIC => {
-                return Err(format!(
-                    "topic {name} is internal; choose another name with --as"
-                ));
+                return Err(Obstacle::InternalName(name.clone()).into());
             }
             Some(topic) if is_loading(image, topic) => {
-                return Err(format!(
-                    "topic {name} is being restored; see `dohle topics restore --status`"
-                ));
+                return Err(Obstacle::NameLoading(name.clone()).into());
             }
             Some(_) if !wanted.replace => {
-                return Err(format!(
-                    "topic {name} exists; choose another name with --as, or add --replace. To keep the records of a recreated topic too, add --merge"
-                ));
+                return Err(Obstacle::NameExists(name.clone()).into());
             }
             Some(topic) if topic.is_mirrored() => {
-                return Err(format!(
-                    "topic {name} is a mirror topic, which cannot be replaced"
-                ));
+                return Err(RestoreError::Mirror(name.clone()));
             }
             Some(_) if !self.node.config().delete_topic_enable => {
-                return Err(format!(
-                    "cannot replace topic {name}: delete.topic.enable is false"
-                ));
+                return Err(RestoreError::DeletionDisabled(name.clone()));
             }
             _ => {}
         }
@@ -389,7 +357,8 @@ impl Restorer {
         &self,
         wanted: &Wanted,
         visible: Visibility,
-    ) -> Result<(Restore, Preview), String> {
+    ) -> Result<(Restore, Preview), RestoreError> {
+        let terms = visible.terms;
         let sources = self.sources(wanted.cluster.as_deref()).await?;
         let image = self.node.metadata();
         let merged = image
@@ -409,9 +378,8 @@ impl Restorer {
             .examine_files(wanted, visible, &mut restore, &mut preview)
             .await?
         {
-            let store = self.store().map_err(|error| error.message)?;
-            let permit = wait_for_permit(store).await;
-            permit.map_err(|error| error.to_string())?;
+            let store = self.store()?;
+            wait_for_permit(store).await?;
             preview
                 .warnings
                 .extend(self.refresh_backup(&image, is_live).await?);
@@ -435,13 +403,14 @@ impl Restorer {
             });
         }
         if let Some(old) = restore.replaces.and_then(|id| image.topic_by_id(id)) {
-            self.examine_replaced(old, &restore, visible.cluster, &mut preview)
+            self.examine_replaced(old, &restore, visible, &mut preview)
                 .await?;
         }
         if restore.replaces.is_none() {
+            let problem = availability_problem(&self.node, &restore);
             preview
                 .warnings
-                .extend(availability_problem(&self.node, &restore));
+                .extend(problem.map(|problem| problem.render(terms)));
             let consumers = brokers::consumer_warning(
                 &self.node,
                 &wanted.name,
@@ -454,7 +423,7 @@ impl Restorer {
             preview.obstacles.extend(transaction.await);
         }
         preview.warnings.extend(deletion_warnings(&image, &restore));
-        self.examine_groups(&restore, &mut preview).await?;
+        self.examine_groups(&restore, terms, &mut preview).await?;
         let step = restore.creation(&[]);
         let validation = RestoreCommand {
             id: TopicId(random_uuid()),
@@ -491,7 +460,7 @@ impl Restorer {
         if has_table && !restore.continues_source(&image) {
             preview.warnings.push("the topic has iceberg.* configs; see `dohle tables` after the restore, because an existing table must be taken over".to_owned());
         } else if has_table && preview.undeleted_offsets > Some(0) {
-            preview.warnings.push(format!("the restored records do not fill the gaps of a table in upsert mode, or gaps that the table has not recorded; {NEW_TABLE}"));
+            preview.warnings.push(format!("the restored records do not fill the gaps of a table in upsert mode, or gaps that the table has not recorded; {NEW_TABLE}, {}", terms.add_new_table));
         }
         Ok((restore, preview))
     }
@@ -502,30 +471,25 @@ impl Restorer {
         topic: &TopicImage,
         restore: &Restore,
         overlap: Overlap,
-    ) -> Result<(Vec<String>, bool), String> {
+    ) -> Result<(Vec<String>, bool), RestoreError> {
         let leaders = topic
             .partitions()
             .map(|(index, state)| (TopicPartition::new(&*topic.name, index.0), state.leader.0));
         let (leaders, client): (BTreeMap<_, _>, _) = (leaders.collect(), self.client()?);
-        let failed = |error: &dyn std::fmt::Display| {
-            format!("cannot read the offsets of topic {}: {error}", topic.name)
-        };
+        let failed = |error| RestoreError::Offsets(topic.name.to_string(), error);
         let starts = client
             .offsets(&leaders, When::Start, false)
             .await
-            .map_err(|error| failed(&error))?;
-        let ends = client
-            .log_ends(&leaders)
-            .await
-            .map_err(|error| failed(&error))?;
+            .map_err(failed)?;
+        let ends = client.log_ends(&leaders).await.map_err(failed)?;
         let (mut lost, mut moves_any) = (Vec::new(), false);
         for key in leaders.keys() {
             let offset = |found: &FoundOffsets| match found.get(key) {
                 Some(Ok(found)) => Ok(Offset(found.offset)),
-                _ => Err(failed(&format!(
-                    "partition {} is unavailable",
-                    key.partition
-                ))),
+                _ => Err(RestoreError::PartitionOffsets(
+                    topic.name.to_string(),
+                    key.partition.0,
+                )),
             };
             let (end, mut planned) = (offset(&ends)?, restore.planned(key.partition));
             if overlap == Overlap::Extended {
@@ -547,12 +511,10 @@ impl Restorer {
         &self,
         old: &TopicImage,
         restore: &Restore,
-        names_clients: bool,
+        visible: Visibility,
         preview: &mut Preview,
-    ) -> Result<(), String> {
-        preview
-            .obstacles
-            .extend(replacement_obstacle(&self.node, restore, old));
+    ) -> Result<(), RestoreError> {
+        let mut obstacles = Vec::from_iter(replacement_obstacle(&self.node, restore, old));
         let (image, name) = (self.node.metadata(), &old.name);
         // The leaders check both again before anything is deleted, so an unrelated broker that does not respond is no obstacle.
         let extends_copy = match brokers::check_all_respond(&self.node, name).await {
@@ -562,9 +524,15 @@ impl Restorer {
         if let Some(advice) = transaction_advice(restore)
             && let Ok(Some(index)) = brokers::open_transaction(&self.node, name).await
         {
-            preview.obstacles.push(format!(
-                "partition {index} of topic {name} has an open transaction. {advice}"
-            ));
+            let (topic, partition) = (name.to_string(), PartitionId(index));
+            obstacles.push(
+                Obstacle::OpenTransaction {
+                    topic,
+                    partition,
+                    advice,
+                }
+                .into(),
+            );
         }
         let overlap = match restore.replaces_original(&cluster_directory(&image)) {
             true if extends_copy => Overlap::Extended,
@@ -574,22 +542,24 @@ impl Restorer {
         if overlap == Overlap::None {
             preview
                 .warnings
-                .extend(replaced_options(&image, old, restore));
+                .extend(replaced_options(&image, old, restore, visible.terms));
         }
         let lost = self.lost_with(old, restore, overlap).await;
         if restore.merges {
             let has_records = !matches!(&lost, Ok((kept, _)) if kept.is_empty());
-            preview
-                .obstacles
-                .extend(merge_obstacle(&image, restore, old, has_records));
+            obstacles.extend(merge_obstacle(&image, restore, old, has_records));
             let count = restore.source.definition.epochs.len();
             preview.warnings.extend((old.partition_count() != count).then(|| {
                 format!("topic {name} has {} partitions, and the backup {count}. Records keep their partitions, so a key can occur in two of them", old.partition_count())
             }));
         }
+        let rendered = obstacles
+            .iter()
+            .map(|obstacle| obstacle.render(visible.terms));
+        preview.obstacles.extend(rendered);
         if !matches!(lost, Ok((_, false))) {
             preview.warnings.push(STORED_POSITIONS.to_owned());
-            let connected = brokers::consumer_obstacle(&self.node, name, names_clients).await?;
+            let connected = brokers::consumer_obstacle(&self.node, name, visible.cluster).await?;
             preview.obstacles.extend(connected);
         }
         match lost.map(|(lost, _)| lost) {
@@ -602,16 +572,20 @@ impl Restorer {
                 "these records of topic {name} are deleted: {}",
                 lost.join(", ")
             )),
-            Ok(lost) => preview.obstacles.push(format!(
-                "topic {name} has records that the backup lacks: {}. {}",
-                lost.join(", "),
-                if overlap == Overlap::None {
-                    MERGE_ADVICE
-                } else {
-                    DISCARD_ADVICE
-                }
-            )),
-            Err(error) if restore.discards_records => preview.warnings.push(error),
+            Ok(lost) => {
+                let advice = match overlap {
+                    Overlap::None => Advice::Merge,
+                    _ => Advice::StopProducers,
+                };
+                let topic = name.to_string();
+                let obstacle = Obstacle::WouldLoseRecords {
+                    topic,
+                    lost,
+                    advice,
+                };
+                preview.obstacles.push(obstacle.render(visible.terms));
+            }
+            Err(error) if restore.discards_records => preview.warnings.push(error.to_string()),
             Err(error) => return Err(error),
         }
         if restore.discards_records && !restore.merges && overlap != Overlap::Extended {
@@ -620,7 +594,12 @@ impl Restorer {
         Ok(())
     }
 
-    async fn examine_groups(&self, restore: &Restore, preview: &mut Preview) -> Result<(), String> {
+    async fn examine_groups(
+        &self,
+        restore: &Restore,
+        terms: &Terms,
+        preview: &mut Preview,
+    ) -> Result<(), RestoreError> {
         // Only the outcomes are shown, so the new offsets need not be known.
         let seams = restore.partitions().map(|index| Seam {
             restored: restore.planned(index),
@@ -633,7 +612,9 @@ impl Restorer {
             .affected_groups(restore, &restore.offsets, &seams)
             .await?;
         // The user needs Read on the groups that this names.
-        let obstacle = affected.obstacle().map(|note| note.to_string());
+        let obstacle = affected
+            .obstacle()
+            .map(|note| (terms.note)(note).to_string());
         preview.obstacles.extend(obstacle);
         if affected.is_partial {
             preview.warnings.push("a group coordinator was unavailable when the topic was deleted, so its groups' offsets were not saved. Groups that are not listed start at their auto.offset.reset".to_owned());

@@ -8,8 +8,10 @@ use tokio::time::timeout;
 
 use super::Restorer;
 use super::brokers;
-use super::loader::replicated;
-use super::preview::{DISCARD_ADVICE, limited, span, transaction_advice};
+use super::error::RestoreError;
+use super::loader::{local, replicated};
+use super::obstacle::{Obstacle, span};
+use super::preview::{limited, transaction_advice};
 use super::tasks::{Failure, Outcome, fatal};
 use crate::backup::requests::BackupRequest;
 use crate::restore::staging::Staging;
@@ -82,24 +84,20 @@ impl Restorer {
         let Some((old, mut part)) = restore.replaces.zip(copied) else {
             return Ok(());
         };
-        let unavailable = |code: ErrorCode| {
-            format!("partition {index} of the replaced topic is unavailable: {code}")
-        };
+        let unavailable = |code| RestoreError::ReplacedUnavailable(index, code);
         let partition = self
             .node
             .partitions
             .by_id(old, index)
             .map_err(unavailable)?;
         let log = ClosedLog::of(&partition).map_err(unavailable)?;
-        let refused = |cause: String| {
-            fatal(format!(
-                "topic {name} was not replaced, because the backup lacks {cause} of partition {index}. {DISCARD_ADVICE}"
-            ))
-        };
+
         if let Some(advice) = transaction_advice(restore).filter(|_| log.has_open_transaction) {
-            return Err(fatal(format!(
-                "topic {name} was not replaced, because partition {index} has an open transaction. {advice}"
-            )));
+            return Err(fatal(Obstacle::ClosedInTransaction {
+                topic: name.clone(),
+                partition: index,
+                advice,
+            }));
         }
         let is_original = restore.replaces_original(&cluster_directory(&image));
         if is_original && log.offsets.end > part.log.records_end {
@@ -120,7 +118,8 @@ impl Restorer {
         if part.moves_positions
             && let Some(obstacle) = brokers::consumer_obstacle(&self.node, name, false).await?
         {
-            return Err(fatal(format!("topic {name} was not replaced: {obstacle}")));
+            let note = format!("topic {name} was not replaced: {obstacle}");
+            return Err(Failure::Final(note.into()));
         }
         if restore.merges {
             part = self
@@ -129,7 +128,11 @@ impl Restorer {
         } else {
             for lost in lost_offsets(log.offsets, restored, is_same_log) {
                 if !restore.discards_records {
-                    return Err(refused(span(&lost)));
+                    return Err(fatal(Obstacle::LacksNewRecords {
+                        topic: name.clone(),
+                        partition: index,
+                        offsets: lost,
+                    }));
                 }
                 part.discarded += lost.end.0 - lost.start.0;
                 part.notes
@@ -188,7 +191,7 @@ impl Restorer {
             let existing = Uploader {
                 node: Arc::clone(&self.node),
                 store: Arc::clone(self.store()?),
-                leader_epoch: partition.reign().map_err(|code| code.to_string())?,
+                leader_epoch: partition.reign().map_err(|code| local(code.to_string()))?,
                 partition,
             };
             let reader = self.reader(key.0, restore).await?;
@@ -196,7 +199,7 @@ impl Restorer {
             Box::pin(staging.append_existing(part, &existing, offsets.clone())).await
         };
         let mut part = merged.map_err(|error| match error.is_loss() {
-            true => fatal(format!("partition {}: {error}. Nothing was changed", key.1)),
+            true => fatal(RestoreError::PartitionLost(key.1, error)),
             false => error.into(),
         })?;
         let appended = part.seam().appended;

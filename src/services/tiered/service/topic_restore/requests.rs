@@ -4,8 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::api::{Preview, Refusal, Reply, Request, State, Status, Wanted};
+use super::error::RestoreError;
+use super::obstacle::Obstacle;
 use super::preview::Visibility;
 use super::sources::trimmed_topics;
+use super::terms::{COMMAND, Terms};
 use super::{Restorer, Restores};
 use crate::grace;
 use crate::kept::periods;
@@ -36,28 +39,41 @@ impl QueryHandler for RestoreQueries {
         sender: &dyn Sender,
         request: Request,
     ) -> Option<Result<Reply, Refusal>> {
-        Some(Box::pin(self.0.serve(sender, request)).await)
+        Some(Box::pin(self.0.serve(sender, request, COMMAND)).await)
     }
 }
 
-fn require(sender: &dyn Sender, operation: Operation, topic: &str) -> Result<(), Refusal> {
+/// A `Refusal` that is not rendered yet.
+enum Rejection {
+    /// Names the missing permission.
+    Denied(String),
+    Failed(RestoreError),
+}
+
+impl<E: Into<RestoreError>> From<E> for Rejection {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+fn require(sender: &dyn Sender, operation: Operation, topic: &str) -> Result<(), Rejection> {
     match sender.authorize(operation, ResourceType::Topic, topic) {
         true => Ok(()),
-        false => Err(Refusal::Denied(format!("{operation:?} on topic {topic}"))),
+        false => Err(Rejection::Denied(format!("{operation:?} on topic {topic}"))),
     }
 }
 
 /// This cluster's ACLs say nothing about who may read another cluster's topics.
-fn authorize_cluster(sender: &dyn Sender, cluster: Option<&String>) -> Result<(), Refusal> {
+fn authorize_cluster(sender: &dyn Sender, cluster: Option<&String>) -> Result<(), Rejection> {
     match cluster.is_none() || sender.authorize(Operation::Alter, ResourceType::Cluster, CLUSTER) {
         true => Ok(()),
-        false => Err(Refusal::Denied(
+        false => Err(Rejection::Denied(
             "Alter on the cluster, to read another cluster's backup".to_owned(),
         )),
     }
 }
 
-fn authorize_target(sender: &dyn Sender, name: &str) -> Result<(), Refusal> {
+fn authorize_target(sender: &dyn Sender, name: &str) -> Result<(), Rejection> {
     if !sender.may(Operation::Create, ResourceType::Cluster, CLUSTER) {
         require(sender, Operation::Create, name)?;
     }
@@ -66,10 +82,17 @@ fn authorize_target(sender: &dyn Sender, name: &str) -> Result<(), Refusal> {
 }
 
 /// Omits the names that `sender` may not describe.
-fn status(sender: &dyn Sender, image: &MetadataImage, id: TopicId, restore: Restore) -> Status {
+fn status(
+    sender: &dyn Sender,
+    image: &MetadataImage,
+    id: TopicId,
+    restore: Restore,
+    terms: &Terms,
+) -> Status {
     let may = |operation, name: &str| sender.may(operation, ResourceType::Topic, name);
     let show = |note: &Note| {
-        note.show(|group| sender.may(Operation::Describe, ResourceType::Group, group))
+        (terms.note)(note.clone())
+            .show(|group| sender.may(Operation::Describe, ResourceType::Group, group))
     };
     let parts = restore
         .partitions()
@@ -154,14 +177,25 @@ impl Restores {
         &self,
         sender: &dyn Sender,
         request: Request,
+        terms: &'static Terms,
     ) -> Result<Reply, Refusal> {
+        let replied = self.reply(sender, request, terms).await;
+        replied.map_err(|rejection| match rejection {
+            Rejection::Denied(permission) => Refusal::Denied(permission),
+            Rejection::Failed(error) => Refusal::Failed(error.render(terms)),
+        })
+    }
+
+    async fn reply(
+        &self,
+        sender: &dyn Sender,
+        request: Request,
+        terms: &'static Terms,
+    ) -> Result<Reply, Rejection> {
         let restorer = match (self.restorer(), &request) {
             (Some(restorer), _) => restorer,
             (None, Request::Remaining(_)) => return Ok(Reply::Remaining(None)),
-            (None, _) => {
-                let message = "this broker has no backup; set remote.log.storage.system.enable=true and remote.log.storage.url. To undo deletions without a bucket, set log.deletion.grace.ms";
-                return Err(message.to_owned().into());
-            }
+            (None, _) => return Err(RestoreError::Disabled.into()),
         };
         match request {
             Request::List { cluster, from } => {
@@ -178,12 +212,12 @@ impl Restores {
                 Ok(Reply::List { topics, next })
             }
             Request::Preview(wanted) => {
-                let (_, preview) = restorer.authorized_preview(sender, wanted).await?;
+                let (_, preview) = restorer.authorized_preview(sender, wanted, terms).await?;
                 Ok(Reply::Preview(Box::new(preview)))
             }
-            Request::Start { wanted, token } => restorer.start(sender, wanted, token).await,
-            Request::Status => Ok(restorer.statuses(sender, |_, _| true)),
-            Request::Cancel(name) => restorer.cancel(sender, &name).await,
+            Request::Start { wanted, token } => restorer.start(sender, wanted, token, terms).await,
+            Request::Status => Ok(restorer.statuses(sender, terms, |_, _| true)),
+            Request::Cancel(name) => restorer.cancel(sender, &name, terms).await,
             Request::Purge(name) => restorer.purge(sender, &name).await,
             Request::Remaining(name) => {
                 require(sender, Operation::Describe, &name)?;
@@ -198,9 +232,9 @@ impl Restorer {
     async fn in_turn<T: Send + 'static, F>(
         self: &Arc<Self>,
         work: impl FnOnce(Arc<Self>) -> F,
-    ) -> Result<T, String>
+    ) -> Result<T, RestoreError>
     where
-        F: Future<Output = Result<T, String>> + Send + 'static,
+        F: Future<Output = Result<T, RestoreError>> + Send + 'static,
     {
         let (own, work) = (Arc::clone(self), Box::pin(work(Arc::clone(self))));
         let (mut sender, receiver) = tokio::sync::oneshot::channel();
@@ -214,16 +248,15 @@ impl Restorer {
                 () = sender.closed() => {}
             }
         });
-        receiver
-            .await
-            .unwrap_or_else(|_| Err("the broker is stopping".to_owned()))
+        receiver.await.unwrap_or(Err(RestoreError::Stopping))
     }
 
     async fn authorized_preview(
         self: &Arc<Self>,
         sender: &dyn Sender,
         wanted: Wanted,
-    ) -> Result<(Restore, Preview), Refusal> {
+        terms: &'static Terms,
+    ) -> Result<(Restore, Preview), Rejection> {
         authorize_cluster(sender, wanted.cluster.as_ref())?;
         require(sender, Operation::Read, &wanted.topic)?;
         authorize_target(sender, &wanted.name)?;
@@ -237,6 +270,7 @@ impl Restorer {
                 ResourceType::Topic,
                 &wanted.topic,
             ),
+            terms,
         };
         let (restore, preview) = self
             .in_turn(move |own| async move { own.preview(&wanted, visible).await })
@@ -245,7 +279,7 @@ impl Restorer {
         match groups.all(|(group, _)| sender.authorize(Operation::Read, ResourceType::Group, group))
         {
             true => Ok((restore, preview)),
-            false => Err(Refusal::Denied(format!(
+            false => Err(Rejection::Denied(format!(
                 "Read on all groups that consume topic {}",
                 preview.name
             ))),
@@ -255,6 +289,7 @@ impl Restorer {
     fn statuses(
         &self,
         sender: &dyn Sender,
+        terms: &Terms,
         is_wanted: impl Fn(TopicId, &Restore) -> bool,
     ) -> Reply {
         let (image, mut all) = (self.node.metadata(), Vec::new());
@@ -265,7 +300,7 @@ impl Restorer {
                 && may(Operation::Describe, name)
                 && may(Operation::Describe, topic)
             {
-                all.push(status(sender, &image, id, restore));
+                all.push(status(sender, &image, id, restore, terms));
             }
         }
         all.sort_by_key(|status| status.time);
@@ -277,61 +312,55 @@ impl Restorer {
         sender: &dyn Sender,
         wanted: Wanted,
         token: u64,
-    ) -> Result<Reply, Refusal> {
+        terms: &'static Terms,
+    ) -> Result<Reply, Rejection> {
         let is_own = |_, restore: &Restore| restore.token == token;
-        if let Reply::Status(found) = self.statuses(sender, is_own)
+        if let Reply::Status(found) = self.statuses(sender, terms, is_own)
             && !found.is_empty()
         {
             return Ok(Reply::Status(found));
         }
-        let (restore, preview) = self.authorized_preview(sender, wanted).await?;
+        let (restore, preview) = self.authorized_preview(sender, wanted, terms).await?;
         if !preview.obstacles.is_empty() {
-            return Err(preview.obstacles.join("\n").into());
+            return Err(RestoreError::Blocked(preview.obstacles).into());
         }
         let (image, name) = (self.node.metadata(), &preview.name);
         if running(&image).any(|(_, other)| other.target.name == *name) {
-            return Err(format!(
-                "topic {name} is already being restored; see `dohle topics restore --status`"
-            )
-            .into());
+            return Err(Obstacle::AlreadyRunning(name.clone()).into());
         }
         if running(&image).count() >= MAX_RESTORES {
-            return Err(format!(
-                "{MAX_RESTORES} restores are running, which is the limit; retry when one has ended"
-            )
-            .into());
+            return Err(RestoreError::TooManyRestores(MAX_RESTORES).into());
         }
         let (id, restore) = (TopicId(random_uuid()), Restore { token, ..restore });
         // Recorded first, because the change can take effect even if this request is cancelled.
         sender.record_change("RestoreTopic", name, &audited(id, &restore, &preview));
-        replace(&self.node, &image, &id, Some(&restore))
-            .await
-            .map_err(|error| error.to_string())?;
+        replace(&self.node, &image, &id, Some(&restore)).await?;
         dohle_base::info!(
             topic = name,
             source = restore.source.definition.name,
             cluster = restore.source.cluster,
             "started a topic restore"
         );
-        Ok(Reply::Status(vec![status(sender, &image, id, restore)]))
+        Ok(Reply::Status(vec![status(
+            sender, &image, id, restore, terms,
+        )]))
     }
 
-    async fn cancel(&self, sender: &dyn Sender, name: &str) -> Result<Reply, Refusal> {
+    async fn cancel(
+        &self,
+        sender: &dyn Sender,
+        name: &str,
+        terms: &Terms,
+    ) -> Result<Reply, Rejection> {
         authorize_target(sender, name)?;
         let image = self.node.metadata();
         let found = running(&image).find(|(_, restore)| restore.target.name == name);
-        let (id, restore) = found.ok_or_else(|| format!("topic {name} is not being restored"))?;
+        let (id, restore) = found.ok_or_else(|| RestoreError::NotRunning(name.to_owned()))?;
         if restore.phase == Phase::Loading {
-            let advice = match restore.replaces {
-                Some(_) => {
-                    "It has replaced the previous one, and may be the only copy of those records"
-                }
-                None => "To stop it, delete that topic",
-            };
-            return Err(format!(
-                "the restore cannot be cancelled, because it has created topic {name}. {advice}"
-            )
-            .into());
+            return Err(match restore.replaces {
+                Some(_) => RestoreError::HasReplaced(name.to_owned()).into(),
+                None => RestoreError::HasCreated(name.to_owned()).into(),
+            });
         }
         let cancelled = restore.ended(
             Phase::Failed,
@@ -341,11 +370,13 @@ impl Restorer {
         sender.record_change("CancelTopicRestore", name, &[("topic_id", id.to_string())]);
         replace(&self.node, &image, &id, Some(&cancelled))
             .await
-            .map_err(|error| format!("{error}; retry"))?;
-        Ok(Reply::Status(vec![status(sender, &image, id, cancelled)]))
+            .map_err(RestoreError::NotCommitted)?;
+        Ok(Reply::Status(vec![status(
+            sender, &image, id, cancelled, terms,
+        )]))
     }
 
-    async fn purge(&self, sender: &dyn Sender, name: &str) -> Result<Reply, Refusal> {
+    async fn purge(&self, sender: &dyn Sender, name: &str) -> Result<Reply, Rejection> {
         require(sender, Operation::Delete, name)?;
         // This fails if another broker has just written the same record.
         let _ = self.shared.unrecorded.record(&self.node, None).await;
@@ -354,10 +385,7 @@ impl Restorer {
             restore.source.definition.name == name
                 || restore.reads_files && restore.target.name == name
         }) {
-            return Err(format!(
-                "a restore is reading the backup of topic {name}; wait for it, or cancel it"
-            )
-            .into());
+            return Err(RestoreError::BackupInUse(name.to_owned()).into());
         }
         let deleted = image.service_records::<DeletedTopic>();
         let deleted = deleted
@@ -375,7 +403,7 @@ impl Restorer {
             .topic_id(name)
             .is_some_and(|id| trimmed_topics(&image).contains(&id));
         if ids.is_empty() && live.is_none() && !is_trimmed {
-            return Err(format!("the cluster keeps no deleted records of topic {name}. After an earlier purge, they leave a bucket within two backup intervals").into());
+            return Err(RestoreError::NothingToPurge(name.to_owned()).into());
         }
         let count = ids.len();
         sender.record_change(
@@ -385,7 +413,7 @@ impl Restorer {
         );
         for id in ids.into_iter().chain(image.topic_id(name)) {
             let purged = periods::purge(node, id).await;
-            purged.map_err(|error| format!("{error}; retry"))?;
+            purged.map_err(RestoreError::NotCommitted)?;
         }
         crate::kept::requests::erase(node, image.topic_id(name)).await;
         if let Some(topic) = live {
@@ -393,23 +421,21 @@ impl Restorer {
                 .partitions()
                 .map(|(index, state)| (TopicPartition::new(name, index.0), state.leader.0));
             let leaders: BTreeMap<_, _> = leaders.collect();
-            let starts = self.client()?.offsets(&leaders, When::Start, false).await;
-            let starts = starts.map_err(|error| error.to_string())?;
+            let starts = self.client()?.offsets(&leaders, When::Start, false).await?;
             let floors = leaders
                 .keys()
                 .map(|key| Some(Offset(starts.get(key)?.as_ref().ok()?.offset)));
             let floors: Option<Vec<Offset>> = floors.collect();
-            let floors = floors
-                .ok_or_else(|| format!("a partition of topic {name} is unavailable; retry"))?;
+            let floors = floors.ok_or_else(|| RestoreError::PurgeUnavailable(name.to_owned()))?;
             replace(node, &image, &topic.id, Some(&Purged(floors)))
                 .await
-                .map_err(|error| format!("{error}; retry"))?;
+                .map_err(RestoreError::NotCommitted)?;
             // A topic that is no longer tiered or compacted leaves the backup as a whole.
             let coverage = image.service_record::<Coverage>(&topic.id).ok().flatten();
             if coverage.is_some_and(|coverage| coverage.ended.is_some()) {
                 replace::<Coverage>(node, &image, &topic.id, None)
                     .await
-                    .map_err(|error| format!("{error}; retry"))?;
+                    .map_err(RestoreError::NotCommitted)?;
             }
         }
         Ok(Reply::Purged(count))

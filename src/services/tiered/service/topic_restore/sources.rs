@@ -6,6 +6,8 @@ use futures_util::{StreamExt as _, stream};
 
 use super::Restorer;
 use super::api::{Restorable, Wanted};
+use super::error::RestoreError;
+use super::obstacle::{Candidate, Obstacle, Unselected};
 use crate::grace;
 use crate::kept::periods;
 use crate::options::TieredOptions;
@@ -14,14 +16,13 @@ use crate::restore::staging::BackupReader;
 use dohle_base::config::{self, ConfigOverrides};
 use dohle_base::internal_topics::SCHEMAS;
 use dohle_base::types::{Offset, PartitionId, ProducerId, TimestampMs, TopicId};
-use dohle_client::log_position::show;
 use dohle_controller::MetadataImage;
 use dohle_controller::Record;
 use dohle_controller::configs::defaults::TopicDefaults;
 use dohle_controller::deleted_topics::{
     Coverage, DeletedTopic, GRACE_OPTION, TopicDefinition, is_restorable,
 };
-use dohle_controller::kept_topics::{DELETION_GRACE_OPTION, KeptTopic, Trims};
+use dohle_controller::kept_topics::{KeptTopic, Trims};
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::records::services::OpaqueRecord as _;
 use dohle_controller::tiers::cluster_directory;
@@ -36,8 +37,6 @@ use dohle_tiered_logic::topic_restore::{Phase, Restore, Source};
 const CONCURRENT_PLANS: usize = 32;
 /// A page of the list ends with the name that brings it to this number of partitions.
 const PAGE_PARTITIONS: usize = 512;
-
-const OTHER_CLUSTERS: &str = "To read another cluster's backup, list that cluster in remote.log.backup.source.clusters on every broker.";
 
 /// This cluster's ACLs say nothing about another cluster's topics, so only the node's own options can open them. Clusters may share an id, so the id of
 /// this cluster opens no other directory.
@@ -120,7 +119,11 @@ impl Sources {
     }
 
     /// `merged` is the existing topic of a merge, which is chosen only by its id.
-    pub(super) fn find(&self, wanted: &Wanted, merged: Option<TopicId>) -> Result<Source, String> {
+    pub(super) fn find(
+        &self,
+        wanted: &Wanted,
+        merged: Option<TopicId>,
+    ) -> Result<Source, RestoreError> {
         let name = &wanted.topic;
         let named: Vec<_> = self
             .topics
@@ -133,67 +136,48 @@ impl Sources {
             None => !self.superseded.contains(&id) && Some(id) != merged,
         };
         let mut chosen = named.iter().filter(|topic| is_chosen(topic.0));
-        let mut message = match (chosen.next(), chosen.next()) {
+        let cause = match (chosen.next(), chosen.next()) {
             (Some(only), None) => return Ok(self.source(only)),
             _ if named.is_empty() && !self.has_bucket => {
-                return Err(format!(
-                    "the brokers keep no deleted topic {name}, and no deleted records of it. They keep those only for {DELETION_GRACE_OPTION}, and until a restore has taken their files"
-                ));
+                return Err(RestoreError::NotKept(name.clone()));
             }
             _ if named.is_empty() => {
-                return Err(format!(
-                    "the backup in {} has no topic {name}. Only tiered and compacted topics that are not internal can be restored, and deleted ones only with {GRACE_OPTION}. Other deletions need {DELETION_GRACE_OPTION}",
-                    self.cluster
-                ));
+                return Err(RestoreError::NotInBackup {
+                    cluster: self.cluster.clone(),
+                    topic: name.clone(),
+                });
             }
-            (Some(_), _) => {
-                format!("the backup has several topics named {name}; choose one with --id:")
-            }
-            (None, _) if wanted.id.is_none() && merged.is_some() => {
-                format!(
-                    "the backup has no deleted topic {name} to merge with the existing one; to restore deleted records, use --replace:"
-                )
-            }
-            (None, _) if wanted.id.is_none() => {
-                format!(
-                    "topic {name} is already restored; to restore an earlier topic again, choose it with --id:"
-                )
-            }
-            (None, _) => {
-                format!("topic {name} has another id in the backup; choose one with --id:")
-            }
+            (Some(_), _) => Unselected::Ambiguous,
+            (None, _) if wanted.id.is_none() && merged.is_some() => Unselected::NothingToMerge,
+            (None, _) if wanted.id.is_none() => Unselected::AlreadyRestored,
+            (None, _) => Unselected::OtherId,
         };
-        for (id, _, deleted_at) in named {
-            let state = deleted_at.map_or("not deleted".to_owned(), |time| {
-                format!("deleted at {}", show(time.0))
-            });
-            let restored = if self.superseded.contains(id) {
-                ", already restored"
-            } else {
-                ""
-            };
-            message += &format!("\n  {id}: {state}{restored}");
+        let candidates = named.iter().map(|&&(id, _, deleted_at)| Candidate {
+            id,
+            deleted_at,
+            is_restored: self.superseded.contains(&id),
+        });
+        Err(Obstacle::Unselected {
+            topic: name.clone(),
+            cause,
+            candidates: candidates.collect(),
         }
-        Err(message)
+        .into())
     }
 }
 
 impl Restorer {
     /// `cluster` is a cluster id, or the name of a directory.
-    pub(super) async fn sources(&self, cluster: Option<&str>) -> Result<Sources, String> {
+    pub(super) async fn sources(&self, cluster: Option<&str>) -> Result<Sources, RestoreError> {
         let mut sources = self.own_sources();
         if cluster.is_some() {
-            let archive = Archive::in_broker(
-                self.store().map_err(|error| error.message)?,
-                &self.memory,
-                &Default::default(),
-            );
+            let archive = Archive::in_broker(self.store()?, &self.memory, &Default::default());
             let allowed = TieredOptions::of(&self.node.config()).remote_log_backup_source_clusters;
             let is_allowed = |directory: &str| may_read(directory, &sources.cluster, &allowed);
             let found = archive
                 .find_cluster_among(cluster, &is_allowed, false)
                 .await;
-            let cluster = found.map_err(|error| format!("{error}\n{OTHER_CLUSTERS}"))?;
+            let cluster = found.map_err(RestoreError::OtherCluster)?;
             if cluster != sources.cluster {
                 let saved = archive.load_metadata(&cluster).await?.saved;
                 sources = self.saved_sources(cluster, saved, sources.has_schemas);
@@ -344,7 +328,7 @@ impl Restorer {
         }
     }
 
-    pub(super) async fn list(&self, page: Vec<Source>) -> Result<Vec<Restorable>, String> {
+    pub(super) async fn list(&self, page: Vec<Source>) -> Result<Vec<Restorable>, RestoreError> {
         let Some(first) = page.first() else {
             return Ok(Vec::new());
         };
@@ -355,7 +339,7 @@ impl Restorer {
             .filter(|_| page.iter().any(|own| self.is_in_bucket(own)))
         {
             let opened = BackupReader::open(store, &self.memory, &first.cluster, true).await;
-            reader = Some(opened.map_err(|error| error.to_string())?);
+            reader = Some(opened?);
         }
         for source in &page {
             let reader = reader.as_ref().filter(|_| self.is_in_bucket(source));
@@ -372,7 +356,7 @@ impl Restorer {
                     Err(error) if error.is_loss() => {
                         Ok(self.restorable(source, vec![(0, None, Some(error.message))]))
                     }
-                    Err(error) => Err(error.message),
+                    Err(error) => Err(error.into()),
                 }
             });
         }

@@ -8,13 +8,15 @@ use tokio::time::sleep;
 
 use super::Restorer;
 use super::brokers::{self, STORED_POSITIONS};
-use super::loader::{Loader, POLL_INTERVAL, local, replicated};
-use super::preview::{limited, replacement_obstacle, retention_problem, span};
+use super::error::RestoreError;
+use super::loader::{Loader, POLL_INTERVAL, replicated};
+use super::obstacle::{Obstacle, span};
+use super::preview::{limited, replacement_obstacle, retention_problem};
 use super::replacement::uncompared;
 use super::sources::overrides;
 use crate::kept::periods;
 use crate::memory;
-use crate::restore::staging::{BackupReader, Staging};
+use crate::restore::staging::{BackupReader, Staging, StagingError};
 use dohle_base::config::TopicConfig;
 use dohle_base::config::topic::resolve;
 use dohle_base::error::ErrorCode;
@@ -51,19 +53,19 @@ pub(super) enum Failure {
     Final(Note),
 }
 
-pub(super) fn fatal(cause: String) -> Failure {
-    Failure::Final(cause.into())
+pub(super) fn fatal(cause: impl Into<RestoreError>) -> Failure {
+    Failure::Final(cause.into().into())
 }
 
-impl From<String> for Failure {
-    fn from(message: String) -> Self {
-        Self::Retriable(message.into())
+impl From<RestoreError> for Failure {
+    fn from(error: RestoreError) -> Self {
+        Self::Retriable(error.into())
     }
 }
 
 impl From<TierError> for Failure {
     fn from(error: TierError) -> Self {
-        error.message.into()
+        RestoreError::from(error).into()
     }
 }
 
@@ -71,8 +73,8 @@ impl From<ApiError> for Failure {
     fn from(error: ApiError) -> Self {
         match error.error {
             // The next attempt sees the new state.
-            ErrorCode::InvalidUpdateVersion => "the restore's state has changed".to_owned().into(),
-            _ => error.to_string().into(),
+            ErrorCode::InvalidUpdateVersion => RestoreError::StateChanged.into(),
+            _ => RestoreError::from(error).into(),
         }
     }
 }
@@ -95,9 +97,7 @@ impl Restorer {
             Task::Create => Box::pin(self.create(id, restore)).await,
             Task::CommitOffsets => Box::pin(self.restore_offsets(id, restore)).await,
             Task::Open => self.open(id, restore).await,
-            Task::Abandon => Err(fatal(
-                "the topic was deleted before it was complete".to_owned(),
-            )),
+            Task::Abandon => Err(fatal(RestoreError::TargetDeleted)),
             Task::Clean => self.clean(id, restore).await,
         };
         let cause = match outcome {
@@ -113,7 +113,7 @@ impl Restorer {
         let fail = |own: Restore| own.ended(Phase::Failed, vec![cause], self.node.now());
         self.change(id, restore.phase, fail)
             .await
-            .map_err(|error| error.to_string().into())
+            .map_err(|error| RestoreError::from(error).into())
     }
 
     /// Changes a restore that is still in `phase`.
@@ -160,7 +160,7 @@ impl Restorer {
     }
 
     /// Unlike the preview, this check knows the timestamps of all records.
-    fn check_retention(restore: &Restore, parts: &[Part]) -> Result<Option<String>, String> {
+    fn check_retention(restore: &Restore, parts: &[Part]) -> Result<Option<String>, Obstacle> {
         let expiring = parts.iter().map(|part| part.expiring_bytes).sum();
         let total = parts.iter().map(Part::bytes).sum();
         // The message becomes a note of the status, which needs no `DescribeConfigs`.
@@ -246,15 +246,17 @@ impl Restorer {
         let exists = image.topic_by_id(source.id).is_some()
             || image.has_service_record::<DeletedTopic>(&source.id);
         if source.cluster == cluster_directory(&image) && !exists {
-            return Err(fatal(format!(
-                "topic {} was deleted during the restore",
-                source.definition.name
+            return Err(fatal(RestoreError::SourceDeleted(
+                source.definition.name.clone(),
             )));
         }
-        let mut part = copied.map_err(|error| match error.kind {
-            ErrorKind::Damaged => fatal(format!("partition {index}: {error}. Nothing was changed. Recover the object, or move it out of the bucket and add --skip-missing")),
-            _ if error.is_loss() => fatal(format!("partition {index}: {error}. Nothing was changed; see the preview of --dry-run, and retry")),
-            _ => format!("partition {index}: {error}").into(),
+        let mut part = copied.map_err(|error| match error {
+            StagingError::Diverged => fatal(Obstacle::Diverged(index)),
+            StagingError::Tier(error) => match error.kind {
+                ErrorKind::Damaged => fatal(Obstacle::DamagedDuringCopy(index, error)),
+                _ if error.is_loss() => fatal(Obstacle::LostDuringCopy(index, error)),
+                _ => RestoreError::Partition(index, error).into(),
+            },
         })?;
         let (start, planned) = (part.offsets().start, restore.planned(index).start);
         part.notes.extend(
@@ -277,9 +279,7 @@ impl Restorer {
                 .await;
             let image = self.node.metadata();
             if ClosedTopic::of(&image, old).is_some_and(|closed| closed.restore != id) {
-                return Err(
-                    format!("another restore is replacing topic {}", restore.target.name).into(),
-                );
+                return Err(RestoreError::ClosedByAnother(restore.target.name.clone()).into());
             }
             replace(&self.node, &image, &old, Some(&ClosedTopic { restore: id })).await?;
         }
@@ -290,9 +290,9 @@ impl Restorer {
         Ok(self.change(id, Phase::Copying, next).await?)
     }
 
-    fn parts(&self, id: TopicId, restore: &Restore) -> Result<Vec<Part>, String> {
+    fn parts(&self, id: TopicId, restore: &Restore) -> Result<Vec<Part>, RestoreError> {
         let parts = restore.parts(&self.node.metadata(), id);
-        parts.ok_or_else(|| "the restore's state has changed".to_owned())
+        parts.ok_or(RestoreError::StateChanged)
     }
 
     async fn create(&self, id: TopicId, restore: &Restore) -> Outcome {
@@ -341,10 +341,9 @@ impl Restorer {
             .change_with(id, (Phase::Comparing, restore.creation(&parts)), next)
             .await
         {
-            Err(error) if error.error == ErrorCode::TopicAlreadyExists => Err(fatal(format!(
-                "topic {} was created during the restore, perhaps automatically by a client. Retry with --merge or --replace",
-                restore.target.name
-            ))),
+            Err(error) if error.error == ErrorCode::TopicAlreadyExists => Err(fatal(
+                Obstacle::CreatedMeanwhile(restore.target.name.clone()),
+            )),
             Err(error)
                 if ![
                     ErrorCode::InvalidUpdateVersion,
@@ -353,7 +352,7 @@ impl Restorer {
                 .contains(&error.error)
                     && !error.error.is_retriable() =>
             {
-                Err(fatal(error.to_string()))
+                Err(fatal(error))
             }
             created => Ok(created?),
         }
@@ -398,12 +397,12 @@ impl Restorer {
         let Some(mut part) = Part::of(&self.node.metadata(), key) else {
             return Ok(());
         };
-        let failed = |error: &dyn std::fmt::Display| format!("partition {}: {error}", key.1);
+
         let partition = self
             .node
             .partitions
             .by_id(key.0, key.1)
-            .map_err(|code| failed(&code))?;
+            .map_err(|code| RestoreError::Unavailable(key.1, code))?;
         let directory = self.directory(restore, key);
         let appended = match restore.reads_files {
             true => {
@@ -415,7 +414,7 @@ impl Restorer {
                     .await
             }
         };
-        appended.map_err(|error| failed(&error))?;
+        appended.map_err(|error| RestoreError::Partition(key.1, error))?;
         replicated(&partition, part.log.end).await?;
         part.completed = Phase::Loading;
         Ok(periods::update(&self.node, &key, |old: Option<Part>| {
@@ -445,7 +444,7 @@ impl Restorer {
                 return Err(TierError::damaged(&piece.key, "it is truncated"));
             }
             drop((permit, lease));
-            replicated(partition, previous).await.map_err(local)?;
+            replicated(partition, previous).await?;
         }
         // A new leader with the whole log must learn its start offset too.
         loader.append(bytes::Bytes::new()).await
@@ -479,10 +478,13 @@ impl Restorer {
                 }
             )
         }));
-        notes.extend(Self::check_retention(restore, &parts).unwrap_or_else(Some));
-        notes.extend(self.schema_note(restore, &parts).await);
-        let notes = notes.into_iter().map(Note::from);
-        let notes = restore.notes.iter().cloned().chain(notes).collect();
+        let mut notes = Vec::from_iter(notes.into_iter().map(Note::from));
+        match Self::check_retention(restore, &parts) {
+            Ok(warning) => notes.extend(warning.map(Note::from)),
+            Err(obstacle) => notes.push(RestoreError::from(obstacle).into()),
+        }
+        notes.extend(self.schema_note(restore, &parts).await.map(Note::from));
+        let notes = [restore.notes.clone(), notes].concat();
         let is_adopted = |part: &Part| {
             part.files
                 .as_ref()

@@ -24,6 +24,7 @@ pub(super) struct Cursor {
 
 impl KeptFolder {
     /// Verified batches from the one with `offset` on. Empty if compaction has removed all later records. Blocks on the disk.
+    /// Damage is an error of the kind `InvalidData`.
     pub fn read(&self, offset: Offset) -> io::Result<Vec<u8>> {
         let segments = self.log.segments.iter();
         for segment in segments.filter(|segment| segment.offsets.end > offset) {
