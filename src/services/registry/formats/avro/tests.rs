@@ -479,7 +479,7 @@ fn the_deepest_schemas_and_values_fit_a_small_stack() {
         assert!(
             parse(&nested(MAX_DEPTH + 1), &[], Strictness::Stored)
                 .unwrap_err()
-                .0
+                .to_string()
                 .contains("depth limit")
         );
 
@@ -506,7 +506,7 @@ fn the_deepest_schemas_and_values_fit_a_small_stack() {
         assert!(
             parse(&format!("[{}]", chain.join(",")), &[], Strictness::New)
                 .unwrap_err()
-                .0
+                .to_string()
                 .contains("depth limit")
         );
     };
