@@ -1,7 +1,7 @@
 # One binary in a small image: docker build -t dohle . && docker run -p 127.0.0.1:9092:9092 -v dohle:/data dohle
 # For another architecture, add --platform linux/arm64 or linux/amd64. The compiler still runs natively; for Podman, see packages/README.md.
 # Needs BuildKit or Podman. Docker's legacy builder supports neither $BUILDPLATFORM nor cache mounts: install the buildx plug-in.
-FROM --platform=$BUILDPLATFORM rust:1.95-bookworm AS build
+FROM --platform=$BUILDPLATFORM rust:1.100-bookworm AS build
 ARG TARGETARCH
 RUN set -eu; if [ "$TARGETARCH" != "$(dpkg --print-architecture)" ]; then \
         case $TARGETARCH in arm64) machine=aarch64 ;; amd64) machine=x86_64 ;; *) echo "unsupported architecture $TARGETARCH" && exit 1 ;; esac; \

@@ -4,13 +4,15 @@
 #
 #   compat-tests/bindings.sh BINARY [REPEATS]     with REPEATS, each example must then pass that many more times in a row
 #
-# Needs /usr/bin/python3, pip, Node, Go, a JDK and Maven. The caller downloads and compiles; for root, `nobody` does the rest.
+# Needs Python, pip, Node, Go, a JDK and Maven. The caller downloads and compiles; for root, `nobody` does the rest.
 set -euo pipefail
 binary=$(realpath "${1:?usage: $0 BINARY [REPEATS]}")
 repeats=${2:-0}
 [[ $repeats =~ ^(0|[1-9][0-9]*)$ ]] || { echo "REPEATS must be a number, not $repeats" >&2 && exit 2; }
 cd "$(dirname "$0")/.."
-readonly CHECKOUT=$PWD CLIENTS=$PWD/compat-tests/clients PYTHON=/usr/bin/python3
+# The interpreter itself, because `nobody` may not read a version manager's directory.
+PYTHON=$(realpath "$(python3 -c 'import sys; print(sys.executable)')")
+readonly CHECKOUT=$PWD CLIENTS=$PWD/compat-tests/clients PYTHON
 export JAVA_TOOL_OPTIONS='-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData'
 work=$(mktemp --directory)
 trap 'wait; rm -rf "$work"' EXIT
@@ -24,7 +26,7 @@ umask 022
 
 as_user() {
     "${switch_user[@]}" env -i HOME="$work" TMPDIR="$work/tmp" JAVA_TOOL_OPTIONS="$JAVA_TOOL_OPTIONS" \
-        PATH="$work/venv/bin:$(dirname "$(command -v node)"):/usr/bin:/bin" timeout 300 "$@"
+        PATH="$work/venv/bin:$(dirname "$(command -v node)"):$(dirname "$(command -v java)"):/usr/bin:/bin" timeout 300 "$@"
 }
 
 # `examples LANGUAGE PAGE` prints the code blocks in one language from a page of the manual.
@@ -38,10 +40,10 @@ prepare_python() {
     # A debug binary is large, so each copy is deleted before it reaches the disk.
     rm dohle.bin
     local requirements=$CLIENTS/python/requirements-bindings.txt version
-    version=$($PYTHON -c 'import platform; print(platform.python_version())')
+    version=$("$PYTHON" -c 'import platform; print(platform.python_version())')
     python3 -m pip download --quiet --only-binary :all: --python-version "$version" --dest wheels --requirement "$requirements"
     # Debian's Python may lack ensurepip, so pip runs from its wheel.
-    as_user $PYTHON -m venv --without-pip "$work/venv"
+    as_user "$PYTHON" -m venv --without-pip "$work/venv"
     local pip=(wheels/pip-*.whl)
     as_user python "${pip[0]}/pip" install --quiet --no-index --no-compile "$work"/dohle-*.whl wheels/*.whl
     rm "$work"/dohle-*.whl
@@ -54,7 +56,7 @@ prepare_node() {
     npm pack --silent "kafkajs@$(node --print "require('$CLIENTS/node-kafkajs/package.json').dependencies.kafkajs")"
     echo '{}' >package.json
     # In the parent directory, the offline installation does not remove them.
-    npm install --silent --prefix "$work" --no-audit --no-fund --ignore-scripts jest@30.5.2 vitest@4.1.12
+    npm install --silent --prefix "$work" --no-audit --no-fund --ignore-scripts jest@30.5.2 vitest@5.1.2
     examples js testing-node >manual.test.mjs
     cp "$CHECKOUT"/packages/node/tests/*.js .
 }

@@ -95,7 +95,7 @@ def write_wheel(out: Path, version: str, platform: Platform, binary: bytes, lice
             f"Summary: {MANIFEST['description']}",
             f"License: {MANIFEST['license']}",
             "Classifier: Framework :: Pytest",
-            "Requires-Python: >=3.10",
+            "Requires-Python: >=3.14",
             "Description-Content-Type: text/markdown",
             "",
             PYTHON_MANUAL.decode(),

@@ -19,23 +19,33 @@ jobs:
     timeout-minutes: 240
     # .ci/run expects root on Debian. The tests create namespaces and mount file systems.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      # Debian's Go and Node are too old for the Kafka clients.
+      # Debian's toolchains are too old.
       - uses: actions/setup-go@v7
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - uses: actions/setup-node@v7
         with:
-          node-version: "20"
+          node-version: "26"
+      - uses: actions/setup-python@v7
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "25"
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
+      - uses: stCarolas/setup-maven@v5
+        with:
+          maven-version: 3.10.3
       - run: rustup component add clippy rustfmt
       - uses: Swatinem/rust-cache@v2
         with:
@@ -49,21 +59,21 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 240
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: actions/setup-python@v7
         with:
-          python-version: "3.12"
+          python-version-file: .python-version
       - uses: actions/setup-node@v7
         with:
-          node-version: "20"
+          node-version: "26"
       - uses: actions/setup-java@v5
         with:
           distribution: temurin
-          java-version: "17"
+          java-version: "25"
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - uses: Swatinem/rust-cache@v2
         with:

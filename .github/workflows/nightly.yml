@@ -34,7 +34,7 @@ jobs:
     timeout-minutes: 360
     # As in ci.yml. Podman's storage needs a volume, because it cannot use the container's overlay file system.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --cgroupns host
       volumes:
         - /var/lib/containers
@@ -46,14 +46,24 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-go@v7
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
       - uses: actions/setup-node@v7
         with:
-          node-version: "20"
+          node-version: "26"
+      - uses: actions/setup-python@v7
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "25"
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
+      - uses: stCarolas/setup-maven@v5
+        with:
+          maven-version: 3.10.3
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy
       - run: .ci/run --install-only

@@ -30,7 +30,7 @@ jobs:
     runs-on: ${{ vars.RELEASE_RUNNER || 'ubuntu-24.04' }}
     timeout-minutes: 360
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v7
         with:
@@ -50,8 +50,18 @@ jobs:
           platforms: arm64
       - uses: actions/setup-go@v7
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache: false
+      - uses: actions/setup-python@v7
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: "25"
+      - uses: actions/setup-node@v7
+        with:
+          node-version: "26"
       - run: packages/release.sh
       - run: compat-tests/bindings.sh target/x86_64-unknown-linux-gnu/dist/dohle
       - uses: actions/upload-artifact@v7

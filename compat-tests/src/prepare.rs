@@ -138,9 +138,14 @@ pub fn jvm(dir: &Path, heap: &str) -> Command {
 
 /// Creates a virtual environment from a requirements file, and returns its interpreter.
 pub fn python(name: &str, requirements: &str) -> Result<PathBuf> {
+    python_of("python3", name, requirements)
+}
+
+/// Like `python`, with another base interpreter.
+pub fn python_of(interpreter: &str, name: &str, requirements: &str) -> Result<PathBuf> {
     let source = paths::client_source("python");
     let dir = once(name, &source, requirements, |dir| {
-        run(Command::new("python3").args(["-m", "venv"]).arg(dir))?;
+        run(Command::new(interpreter).args(["-m", "venv"]).arg(dir))?;
         run(Command::new(dir.join("bin/python"))
             .args([
                 "-m",

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Compiles the JUnit package into a directory. Needs a JDK 17 or later, and Maven for the APIs of JUnit and Spring.
+# Compiles the JUnit package into a directory. Needs JDK 25, and Maven for the APIs of JUnit and Spring.
 #
 #   packages/java/compile.sh DIR [JAVAC_OPTION...]
 set -euo pipefail
@@ -7,4 +7,4 @@ here=$(dirname "$0")
 classpath=$(mktemp)
 trap 'rm -f "$classpath"' EXIT
 mvn --quiet --batch-mode --file "$here/pom.xml" dependency:build-classpath "-Dmdep.outputFile=$classpath" >&2
-javac --release 17 -g -parameters -proc:none -classpath "$(cat "$classpath")" -d "${1:?usage: $0 DIR}" "${@:2}" "$here"/src/dohle/junit/*.java
+javac --release 25 -g -parameters -proc:none -classpath "$(cat "$classpath")" -d "${1:?usage: $0 DIR}" "${@:2}" "$here"/src/dohle/junit/*.java

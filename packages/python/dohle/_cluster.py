@@ -1,7 +1,5 @@
 """The typed API. Each method sends one command to the launcher, which has all the logic."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import inspect
@@ -10,14 +8,11 @@ import re
 from collections.abc import Callable, Mapping
 from concurrent import futures
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal, Self
 
 from ._launcher import Error, Launcher, find_program
 from ._options import Options, as_text
 from ._warnings import warn
-
-if TYPE_CHECKING:
-    from typing_extensions import Self  # noqa: UP035 - Python 3.10 lacks typing.Self
 
 # pytest then shows the test's own line as the source of an error.
 __tracebackhide__ = True
@@ -301,7 +296,7 @@ class Cluster:
     def __exit__(self, _type: object, error: BaseException | None, _traceback: object) -> None:
         try:
             # The failures of pytest.fail and pytest.raises do not derive from Exception.
-            if error is not None and not isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit) and hasattr(error, "add_note"):
+            if error is not None and not isinstance(error, KeyboardInterrupt | SystemExit | GeneratorExit):
                 error.add_note(f"\n{self!r}\n{self.report()}")
         finally:
             self.close()

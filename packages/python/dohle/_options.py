@@ -1,7 +1,5 @@
 """Converts the values of broker, topic and group options to the text that brokers read."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Mapping, Sequence

@@ -136,7 +136,7 @@ impl RecordsSink for Count {
 /// The response without its records, and the positions at which the records belong.
 struct ResponseSkeleton {
     bytes: BytesMut,
-    at: SmallVec<[usize; 16]>,
+    at: SmallVec<usize, 16>,
 }
 
 impl Sink for ResponseSkeleton {

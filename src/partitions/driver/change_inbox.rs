@@ -101,7 +101,7 @@ impl ChangeInbox {
     }
 
     /// Empties the inbox. `min_bytes` is the most that the next `wait` may ask for.
-    pub(crate) fn take(&self, min_bytes: usize) -> SmallVec<[FetchKey; KEPT_KEYS]> {
+    pub(crate) fn take(&self, min_bytes: usize) -> SmallVec<FetchKey, KEPT_KEYS> {
         let mut changes = self.changes.lock();
         (changes.bytes, changes.wanted_bytes) = (0, min_bytes.max(1) as u64);
         let keys = changes.keys.drain(..).collect();

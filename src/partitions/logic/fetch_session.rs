@@ -161,7 +161,7 @@ impl FetchSession {
         &self,
         keys: impl Iterator<Item = &'a FetchKey>,
     ) -> Vec<(FetchKey, FetchPartition)> {
-        let mut found: SmallVec<[_; 16]> = keys
+        let mut found: SmallVec<_, 16> = keys
             .filter_map(|key| self.partitions.get_key_value(key))
             .collect();
         found.sort_unstable_by_key(|(_, cached)| cached.turn);

@@ -329,7 +329,7 @@ impl Outbox {
 
     /// The data at the front that is in memory, and whether more follows. The caller must drop it before it waits, so that a client that stops reading
     /// keeps no log's tail alive. The last buffer may extend beyond `max_bytes`.
-    pub(crate) fn buffers(&self, max_bytes: usize) -> (SmallVec<[Bytes; FEW_SLICES]>, bool) {
+    pub(crate) fn buffers(&self, max_bytes: usize) -> (SmallVec<Bytes, FEW_SLICES>, bool) {
         let (mut buffers, mut total) = (SmallVec::new(), 0);
         for part in &self.parts {
             if buffers.len() >= SLICES || total >= max_bytes {

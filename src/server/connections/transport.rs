@@ -295,7 +295,7 @@ fn copy_batch(
             remaining -= len;
             IoSlice::new(bytes.split_at(len).0)
         });
-        let sent = output.write_vectored(&slices.collect::<SmallVec<[_; FEW_SLICES]>>())?;
+        let sent = output.write_vectored(&slices.collect::<SmallVec<_, FEW_SLICES>>())?;
         outbox.advance(sent);
         return Ok(sent);
     }
@@ -325,7 +325,7 @@ fn send_some(stream: &TcpStream, outbox: &mut Outbox) -> io::Result<usize> {
         }
         return Ok(sent);
     }
-    let slices: SmallVec<[_; FEW_SLICES]> =
+    let slices: SmallVec<_, FEW_SLICES> =
         buffers.iter().map(|bytes| IoSlice::new(bytes)).collect();
     let sent = dohle_platform::send(stream.as_fd(), &slices, has_more)?;
     outbox.advance(sent);

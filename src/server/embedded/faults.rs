@@ -150,7 +150,7 @@ impl Rule {
     fn claim(&self) -> bool {
         let next = |hits: u64| (hits < self.fault.times).then(|| hits + 1);
         self.hits
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, next)
             .is_ok()
     }
 }

@@ -72,7 +72,9 @@ pub fn command(feature: Feature) -> Result<Option<Command>> {
             command.arg("dohle.compat.SwarmProducer");
         }
         Feature::OldLibrdkafka => {
-            command = Command::new(prepare::python(
+            // This old client has no wheel for a current Python.
+            command = Command::new(prepare::python_of(
+                "/usr/bin/python3",
                 "python-old-confluent",
                 "requirements-old-confluent.txt",
             )?);

@@ -106,7 +106,7 @@ impl BlockWriter {
         let partial = last.len() - end % BLOCK_BYTES..last.len();
         last.resize(last.len() + whole - end);
         let buffers = std::iter::once(&mut self.buffer).chain(&mut *more);
-        let mut slices: SmallVec<[_; 1]> = buffers
+        let mut slices: SmallVec<_, 1> = buffers
             .map(|buffer| IoSlice::new(buffer.get_mut(0)))
             .collect();
         let done = self.file.write_at(&mut slices, self.base);

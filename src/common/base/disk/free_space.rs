@@ -160,7 +160,7 @@ impl FreeSpace {
         let fits = |usable: u64| bytes <= usable.saturating_sub(self.floor()) / 2;
         let deduct = |usable| fits(usable).then(|| usable - bytes);
         self.usable
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, deduct)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, deduct)
             .is_ok()
     }
 
@@ -176,7 +176,7 @@ impl FreeSpace {
         self.refused() == Refused::Nobody
             && (floor == 0
                 || usable
-                    .fetch_update(Ordering::Relaxed, Ordering::Relaxed, deduct)
+                    .try_update(Ordering::Relaxed, Ordering::Relaxed, deduct)
                     .is_ok())
     }
 

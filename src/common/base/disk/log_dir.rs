@@ -139,7 +139,7 @@ impl LogDir {
     pub fn strays_removed(&self, count: usize) {
         let subtract = |strays: usize| Some(strays.saturating_sub(count));
         // The closure never declines.
-        let _ = (self.strays).fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+        let _ = (self.strays).try_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
     }
 
     pub fn log_added(&self) {
@@ -150,7 +150,7 @@ impl LogDir {
         // Do not go below zero. A wrong count is harmless, because it only makes log placement less even.
         let _ = self
             .logs
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |logs| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |logs| {
                 logs.checked_sub(1)
             });
     }

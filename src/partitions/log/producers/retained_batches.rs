@@ -10,7 +10,7 @@ const BATCHES_KEPT: usize = 5;
 
 /// Oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct RetainedBatches(pub(super) SmallVec<[BatchMetadata; BATCHES_KEPT]>);
+pub struct RetainedBatches(pub(super) SmallVec<BatchMetadata, BATCHES_KEPT>);
 
 impl Deref for RetainedBatches {
     type Target = [BatchMetadata];

@@ -17,7 +17,7 @@ use dohle_protocol::produce::{ProducePartitionResponse, ProduceResponse};
 /// The minimum interval for rechecking a client's timeout while the local flush is pending.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-pub(super) type Committing = SmallVec<[Waiting; 1]>;
+pub(super) type Committing = SmallVec<Waiting, 1>;
 
 /// A partition whose response waits for its records to be committed.
 pub(super) struct Waiting {
