@@ -251,7 +251,7 @@ impl<H: Host> Member<H> {
     }
 
     pub(crate) fn report_moves_to(&mut self, leader: NodeId) {
-        let me = Some(self.options.node).filter(|_| self.options.listens_as_named);
+        let me = self.options.listens_as_named.then_some(self.options.node);
         for node in me.into_iter().chain([leader]) {
             if let Some(Voter { host, port, .. }) = self.new_address_of(node) {
                 self.send_address(leader, &AddressMessage::Moved(node, host, port));

@@ -325,8 +325,7 @@ fn send_some(stream: &TcpStream, outbox: &mut Outbox) -> io::Result<usize> {
         }
         return Ok(sent);
     }
-    let slices: SmallVec<_, FEW_SLICES> =
-        buffers.iter().map(|bytes| IoSlice::new(bytes)).collect();
+    let slices: SmallVec<_, FEW_SLICES> = buffers.iter().map(|bytes| IoSlice::new(bytes)).collect();
     let sent = dohle_platform::send(stream.as_fd(), &slices, has_more)?;
     outbox.advance(sent);
     Ok(sent)

@@ -3,7 +3,7 @@
 //! The service renders and validates the form. The console checks the permissions, and then executes, logs and audits the change.
 
 use futures_util::future::BoxFuture;
-use maud::Markup;
+use maud::Html;
 
 use crate::Viewer;
 use crate::fields::Fields;
@@ -76,7 +76,7 @@ pub trait Actions: Sync {
         &'a self,
         action: &'a Action,
         form: &'a dyn Form,
-    ) -> BoxFuture<'a, Result<Markup, PageError>>;
+    ) -> BoxFuture<'a, Result<Html, PageError>>;
 
     /// Validates a submitted form, and changes nothing.
     fn prepare<'a>(
@@ -95,27 +95,27 @@ pub trait Form: Sync {
     /// Authorizes the name that the user entered. The preview of a `Kind::Upload` must call this, because its form opens for any name.
     fn authorize_name(&self) -> Result<(), PageError>;
 
-    fn input(&self, field: &str, label: &str, hint: &str) -> Markup {
+    fn input(&self, field: &str, label: &str, hint: &str) -> Html {
         self.input_with(field, label, hint, "")
     }
 
     /// `initial` is the value until the form is submitted.
-    fn input_with(&self, field: &str, label: &str, hint: &str, initial: &str) -> Markup;
+    fn input_with(&self, field: &str, label: &str, hint: &str, initial: &str) -> Html;
 
     /// `choices` are pairs of a value and its label.
-    fn select(&self, field: &str, label: &str, choices: &[(&str, &str)]) -> Markup;
+    fn select(&self, field: &str, label: &str, choices: &[(&str, &str)]) -> Html;
 
     /// The input that `Fields::require_typed_name` checks.
-    fn typed_name(&self) -> Markup;
+    fn typed_name(&self) -> Html;
 
     /// A form that applies the action.
-    fn post_form(&self, content: Markup) -> Markup;
+    fn post_form(&self, content: Html) -> Html;
 
     /// A form that reloads the page with a preview.
-    fn preview_form(&self, inputs: Markup) -> Markup;
+    fn preview_form(&self, inputs: Html) -> Html;
 
     /// A form that applies the previewed change. `pins` are the fields that identify the previewed state.
-    fn confirmation(&self, pins: &[(&str, &str)], preview: Markup) -> Markup;
+    fn confirmation(&self, pins: &[(&str, &str)], preview: Html) -> Html;
 
     /// The error for a reason that may name any topic or group. Only a user who may describe all of them sees the reason.
     fn conceal(&self, reason: String) -> PageError;

@@ -1,6 +1,6 @@
 //! The components that pages share. Templates escape every interpolated value.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::response::PageError;
 
@@ -32,12 +32,12 @@ impl Tone {
     }
 }
 
-pub fn badge(tone: Tone, text: &str) -> Markup {
+pub fn badge(tone: Tone, text: &str) -> Html {
     html! { span class=(tone.class()) { (text) } }
 }
 
 /// A number with a label below it. `field` names the value in the page's JSON from which `live.js` updates the number.
-pub fn tile(name: &str, value: &str, tone: Tone, field: &str) -> Markup {
+pub fn tile(name: &str, value: &str, tone: Tone, field: &str) -> Html {
     let class = match tone {
         Tone::Plain => "tile",
         Tone::Good => "tile good",
@@ -49,23 +49,23 @@ pub fn tile(name: &str, value: &str, tone: Tone, field: &str) -> Markup {
 }
 
 /// A count of problems, highlighted unless it is zero.
-pub fn trouble(count: usize) -> Markup {
+pub fn trouble(count: usize) -> Html {
     html! { @if count > 0 { strong.bad { (grouped(count)) } } @else { span.quiet { "0" } } }
 }
 
 /// A live tile for a count of problems, highlighted whenever it is not zero.
-pub fn problem_tile(name: &str, count: usize, field: &str) -> Markup {
+pub fn problem_tile(name: &str, count: usize, field: &str) -> Html {
     let class = if count > 0 { "tile bad" } else { "tile" };
     html! { div class=(class) data-trouble { dd data-field=(field) { (grouped(count)) } dt { (name) } } }
 }
 
 /// The placeholder for an empty list, with a hint about the likely cause.
-pub fn empty(what: &str, hint: &str) -> Markup {
+pub fn empty(what: &str, hint: &str) -> Html {
     html! { div.empty { p { strong { (what) } } p { (hint) } } }
 }
 
 /// A form to search by name, filled with the current query.
-pub fn finder(hint: &str, find: &str) -> Markup {
+pub fn finder(hint: &str, find: &str) -> Html {
     html! {
         form.finder role="search" {
             input type="search" name="find" value=(find) placeholder=(hint) aria-label=(hint) data-shortcut="/";
@@ -80,7 +80,7 @@ pub fn is_found(name: &str, find: &str) -> bool {
 }
 
 /// A link to the next page of a long list.
-pub fn more(find: &str, next: Option<&String>) -> Markup {
+pub fn more(find: &str, next: Option<&String>) -> Html {
     html! {
         @if let Some(next) = next {
             form.more {
@@ -93,14 +93,14 @@ pub fn more(find: &str, next: Option<&String>) -> Markup {
 }
 
 /// The preview, or the error that explains why the form's inputs cannot be previewed.
-pub fn preview_or_error(preview: Result<Markup, PageError>) -> Markup {
+pub fn preview_or_error(preview: Result<Html, PageError>) -> Html {
     preview.unwrap_or_else(|error| {
         let (_, message) = error.status_and_message();
         html! { p.problem id="preview" role="alert" { (message) } }
     })
 }
 
-pub fn warning(text: &str) -> Markup {
+pub fn warning(text: &str) -> Html {
     html! { p.warning { (text) } }
 }
 

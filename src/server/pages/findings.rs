@@ -1,11 +1,11 @@
 //! Renders the findings of `dohle explain`.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use dohle_explain::Finding;
 
 /// Renders the same markup as `live.js`.
-pub fn shown(findings: &[Finding]) -> Markup {
+pub fn shown(findings: &[Finding]) -> Html {
     html! { @for finding in findings { div.finding {
         strong { (finding.cause) }
         ul { @for line in &finding.evidence { li { (with_code(line)) } } }
@@ -15,7 +15,7 @@ pub fn shown(findings: &[Finding]) -> Markup {
 }
 
 /// Shows text between backticks as code.
-fn with_code(text: &str) -> Markup {
+fn with_code(text: &str) -> Html {
     if !text.matches('`').count().is_multiple_of(2) {
         return html! { (text) };
     }

@@ -2,7 +2,7 @@
 //!
 //! The input may be truncated or invalid. Every token is escaped, and the tokens add up to the input, so a lexer can only get a color wrong.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::formats::{one_line, visible};
 
@@ -17,20 +17,20 @@ const PROTOBUF_TYPES: &str = "bool bytes double fixed32 fixed64 float int32 int6
 type Token<'a> = (Option<&'static str>, &'a str);
 
 /// Also for Avro and JSON schemas.
-pub fn json(text: &str) -> Markup {
+pub fn json(text: &str) -> Html {
     render(text, json_tokens, visible)
 }
 
 /// Like `json`, for a table cell.
-pub fn json_line(text: &str) -> Markup {
+pub fn json_line(text: &str) -> Html {
     render(text, json_tokens, one_line)
 }
 
-pub fn protobuf(text: &str) -> Markup {
+pub fn protobuf(text: &str) -> Html {
     render(text, protobuf_tokens, visible)
 }
 
-fn render(text: &str, tokens: fn(&str) -> Vec<Token<'_>>, escape: fn(&str) -> String) -> Markup {
+fn render(text: &str, tokens: fn(&str) -> Vec<Token<'_>>, escape: fn(&str) -> String) -> Html {
     if text.len() > MAX_HIGHLIGHTED_BYTES {
         return html! { (escape(text)) };
     }

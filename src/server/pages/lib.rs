@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use maud::Markup;
+use maud::Html;
 
 use actions::{Action, Actions};
 use dohle_client::Client;
@@ -31,7 +31,7 @@ use response::PageError;
 pub const TOPICS: &str = "/console/topics";
 pub const BROKERS: &str = "/console/brokers";
 
-pub type Render = Box<dyn FnOnce() -> Result<Markup, PageError> + Send>;
+pub type Render = Box<dyn FnOnce() -> Result<Html, PageError> + Send>;
 
 /// A service's part of the console.
 pub trait Pages: Send + Sync {
@@ -85,19 +85,18 @@ pub trait Viewer: Send + Sync {
     fn may_on_any_topic(&self, node: &Node, operation: Operation) -> bool;
 
     /// Runs `render` on a blocking thread, within the console's limit on concurrent reads.
-    fn render_blocking(&self, render: Render) -> BoxFuture<'_, Result<Markup, PageError>>;
+    fn render_blocking(&self, render: Render) -> BoxFuture<'_, Result<Html, PageError>>;
 
-    fn page(&self, section: &'static str, title: &str, body: Markup) -> Markup;
+    fn page(&self, section: &'static str, title: &str, body: Html) -> Html;
 
     /// Fails unless the topic exists and the user may describe it.
-    fn topic_page(&self, topic: &str, tab: &'static str, body: Markup)
-    -> Result<Markup, PageError>;
+    fn topic_page(&self, topic: &str, tab: &'static str, body: Html) -> Result<Html, PageError>;
 
     /// The page, or an error page.
-    fn respond(&self, section: &'static str, page: Result<Markup, PageError>) -> Response;
+    fn respond(&self, section: &'static str, page: Result<Html, PageError>) -> Response;
 
     /// A link to the action's form for the object `name`. Empty unless the user may apply the action.
-    fn button(&self, action: &'static Action, name: &str) -> Markup {
+    fn button(&self, action: &'static Action, name: &str) -> Html {
         self.button_with(action, action.label, name, &[])
     }
 
@@ -108,5 +107,5 @@ pub trait Viewer: Send + Sync {
         label: &str,
         name: &str,
         fields: &[(&str, &str)],
-    ) -> Markup;
+    ) -> Html;
 }

@@ -37,7 +37,7 @@ use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
 use bytes::Bytes;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{self, Section, html_response};
@@ -139,7 +139,7 @@ async fn respond(
     (status.unwrap_or(StatusCode::OK), document).into_response()
 }
 
-async fn page(form: Form<'_>) -> Result<Markup, PageError> {
+async fn page(form: Form<'_>) -> Result<Html, PageError> {
     // Ignore the name when authorizing a creation form, so that the user can try another name after one is rejected.
     let name = match form.action {
         Action::CreateTopic => "",

@@ -2,7 +2,7 @@
 
 use axum::http::header;
 use axum::routing::get;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::state::ConsoleState;
 use dohle_net::http_gate::Class;
@@ -61,7 +61,7 @@ pub(crate) fn routes() -> Routes<ConsoleState> {
 }
 
 /// The elements that load the style sheets and scripts.
-pub(crate) fn head_elements() -> Markup {
+pub(crate) fn head_elements() -> Html {
     html! {
         @for &(path, kind, _) in ASSETS {
             @if kind == CSS { link rel="stylesheet" href=(path); }

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use crate::actions::Picker;
@@ -244,7 +244,7 @@ pub(crate) fn lag_text(lag: LagFields) -> String {
     }
 }
 
-fn template(viewer: &Viewer, listed: &GroupList, find: &str) -> Markup {
+fn template(viewer: &Viewer, listed: &GroupList, find: &str) -> Html {
     let picker = Picker::for_groups(viewer, listed.groups.iter().map(|row| row.group.as_str()));
     let sorted = |key: &str| format!("/console/groups?find={}&sort={key}", segment(find));
     let list = html! {

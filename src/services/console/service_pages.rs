@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use maud::Markup;
+use maud::Html;
 
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response, page};
@@ -53,7 +53,7 @@ impl dohle_pages::Viewer for Viewer {
         actions::may_on_any(self, node, operation, ResourceType::Topic)
     }
 
-    fn render_blocking(&self, render: Render) -> BoxFuture<'_, Result<Markup, PageError>> {
+    fn render_blocking(&self, render: Render) -> BoxFuture<'_, Result<Html, PageError>> {
         Box::pin(async move {
             let permit = Arc::clone(&self.state().readers).acquire_owned().await;
             let task = spawn_blocking(move || {
@@ -64,21 +64,16 @@ impl dohle_pages::Viewer for Viewer {
         })
     }
 
-    fn page(&self, section: &'static str, title: &str, body: Markup) -> Markup {
+    fn page(&self, section: &'static str, title: &str, body: Html) -> Html {
         page(self, Section::At(section), title, body)
     }
 
-    fn topic_page(
-        &self,
-        topic: &str,
-        tab: &'static str,
-        body: Markup,
-    ) -> Result<Markup, PageError> {
+    fn topic_page(&self, topic: &str, tab: &'static str, body: Html) -> Result<Html, PageError> {
         require_topic(self.state(), self, topic)?;
         Ok(of_topic(self, topic, Tab::At(tab), body))
     }
 
-    fn respond(&self, section: &'static str, page: Result<Markup, PageError>) -> Response {
+    fn respond(&self, section: &'static str, page: Result<Html, PageError>) -> Response {
         html_response(self, Section::At(section), page)
     }
 
@@ -88,7 +83,7 @@ impl dohle_pages::Viewer for Viewer {
         label: &str,
         name: &str,
         fields: &[(&str, &str)],
-    ) -> Markup {
+    ) -> Html {
         actions::service_button(self, action, label, name, fields)
     }
 }

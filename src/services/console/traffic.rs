@@ -15,7 +15,7 @@ use std::time::Duration;
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::admission::viewer::Viewer;
 use crate::render::plots::Point;
@@ -106,7 +106,7 @@ pub(crate) async fn lag_history(node: &Node, group: &str, coordinator: i32) -> O
 }
 
 /// A notice that names the brokers whose data is missing from a page.
-pub(crate) fn missing_notice(missing: &[MissingBroker]) -> Markup {
+pub(crate) fn missing_notice(missing: &[MissingBroker]) -> Html {
     html! { @if !missing.is_empty() { p.incomplete role="status" {
         "Some figures are incomplete."
         @for broker in missing {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use axum::Extension;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::actions::{hanging_finder, transaction_button};
 use crate::admission::viewer::Viewer;
@@ -53,7 +53,7 @@ pub(crate) fn age(state: &TransactionState) -> String {
 }
 
 /// Like DescribeTransactions, omits the topics that the viewer may not describe.
-pub(crate) fn partitions(viewer: &Viewer, state: &TransactionState) -> Markup {
+pub(crate) fn partitions(viewer: &Viewer, state: &TransactionState) -> Html {
     html! { @for topic in &state.topics { @if viewer.may_describe(topic.topic.as_str()) {
         div { a href=(path(topic.topic.as_str(), "")) { (topic.topic.as_str()) } ": " (ids(&topic.partitions)) }
     } } }
@@ -137,7 +137,7 @@ async fn rows(viewer: &Viewer, find: &str) -> Result<(Vec<Row>, usize), PageErro
     Ok((rows, count))
 }
 
-async fn list(viewer: &Viewer, find: &str) -> Result<Markup, PageError> {
+async fn list(viewer: &Viewer, find: &str) -> Result<Html, PageError> {
     let (rows, count) = rows(viewer, find).await?;
     let body = html! {
         p.quiet { "An open transaction blocks read_committed consumers of its partitions until it ends or times out." }

@@ -59,7 +59,7 @@ impl World {
             }
             self.connect_in(100_000, a, b);
             let is_other_cluster = matches!(refusal, Refusal::Cluster { .. });
-            return self.refuse(a, b, Some(&hellos).filter(|_| is_other_cluster));
+            return self.refuse(a, b, is_other_cluster.then_some(&hellos));
         }
         self.note(|| format!("{a} and {b} connect"));
         let link = self.network.connect(a, b, self.now, &mut self.chance);

@@ -161,7 +161,7 @@ fn metadata(group: &GroupMetadataValue) -> Vec<(&'static str, String)> {
     let members = group.members.iter().map(|member| {
         let (subscription, assignment) = (&member.subscription, &member.assignment);
         let read = |read: fn(&[u8]) -> Result<String, Malformed>, bytes: &[u8]| {
-            let read = Some(bytes).filter(|_| reads_topics).map(read);
+            let read = reads_topics.then(|| read(bytes));
             read.and_then(Result::ok).unwrap_or_else(|| opaque(bytes))
         };
         object(&[

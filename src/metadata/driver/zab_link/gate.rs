@@ -72,10 +72,9 @@ impl Gate {
                 true => authorizer::configured(config),
                 false => Authorizer::AllowAll,
             },
-            super_users: Some(config.super_users.clone()).filter(|_| {
-                Credentials::of(config).authorizes_certificates()
-                    && !config.is_set(scope::AUTHORIZER)
-            }),
+            super_users: (Credentials::of(config).authorizes_certificates()
+                && !config.is_set(scope::AUTHORIZER))
+            .then(|| config.super_users.clone()),
         })
     }
 

@@ -26,6 +26,9 @@ use dohle_base::disk::is_disk_full;
 use dohle_base::disk::storage::{File, OpenMode, Storage, write_atomically};
 use dohle_base::types::TopicId;
 
+/// A run number, and the file that has it.
+type RunFile = (u64, PathBuf);
+
 const IN_LOG_DIR: &str = "journal.run";
 const MAGIC: &[u8] = b"DRN\x01";
 
@@ -67,7 +70,7 @@ impl RunFiles<'_> {
 
     /// The log directory's number, which is `None` if its file is damaged, and the volume's number with its file. At a new path, the volume's is the
     /// highest of the directory's earlier paths.
-    fn numbers(self, id: TopicId) -> Result<(Option<u64>, Option<(u64, PathBuf)>), OpenError> {
+    fn numbers(self, id: TopicId) -> Result<(Option<u64>, Option<RunFile>), OpenError> {
         let file = self.dir.join(IN_LOG_DIR);
         let own = read(self.storage, &file).map_err(OpenError::at(&file))?;
         let (listed, of_path) = (

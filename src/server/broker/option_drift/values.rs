@@ -11,6 +11,9 @@ use dohle_controller::cluster_options::dynamic;
 use dohle_controller::records::ConfigResourceType;
 use dohle_explain::options::{Difference, Subject};
 
+/// A resource, an option, and its value there.
+type DynamicConfig<'a> = (String, &'a str, &'a str);
+
 const MIN_ISR: &str = "min.insync.replicas";
 
 /// A running node to which an option matters.
@@ -107,7 +110,7 @@ fn overridden(
 ) -> Vec<Difference> {
     let (image, option) = (inputs.image, scope::unprefixed(name));
     let active_brokers = image.brokers().filter(|broker| broker.is_active()).count();
-    let mut by_config: BTreeMap<(String, &str, &str), Vec<(NodeId, &str)>> = BTreeMap::new();
+    let mut by_config: BTreeMap<DynamicConfig<'_>, Vec<(NodeId, &str)>> = BTreeMap::new();
     for own in all {
         if let Some((wanted, stored)) = own.named.zip(dynamic(image, own.id, name))
             && safer.covers(wanted, stored)
@@ -124,10 +127,7 @@ fn overridden(
             set.or_default().push((own.id, wanted));
         }
     }
-    let describe = |((resource, name, stored), set): (
-        (String, &str, &str),
-        Vec<(NodeId, &str)>,
-    )| {
+    let describe = |((resource, name, stored), set): (DynamicConfig<'_>, Vec<(NodeId, &str)>)| {
         let wanted = safest(safer, set.iter().map(|(_, value)| *value))?;
         let setters = set.iter().filter(|(_, value)| *value == wanted);
         let setters = nodes(setters.map(|(id, _)| id));

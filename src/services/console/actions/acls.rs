@@ -1,6 +1,6 @@
 //! Adds and deletes ACLs. As on the command line, a resource name that ends in `*` is a prefix, and `*` alone matches every name.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::apply::{Change, Effect};
 use super::forms::Form;
@@ -91,7 +91,7 @@ fn creation(acls: Vec<Acl>) -> Change {
     }
 }
 
-pub(super) fn grant_page(form: Form<'_>) -> Markup {
+pub(super) fn grant_page(form: Form<'_>) -> Html {
     let choices = [
         ("read", "Read"),
         ("write", "Write"),
@@ -140,7 +140,7 @@ pub(super) fn prepare_grant(fields: &Fields) -> Result<Change, PageError> {
     granted_acls(fields).map(creation)
 }
 
-pub(super) fn add_page(form: Form<'_>) -> Markup {
+pub(super) fn add_page(form: Form<'_>) -> Html {
     let mut all = operations();
     // List `All` last, because the first choice is the default, and the default should not be the broadest permission.
     all.cold_sort_by_key(|operation| *operation == Operation::All);
@@ -232,7 +232,7 @@ fn existing(form: Form<'_>) -> Result<Acl, PageError> {
         .ok_or_else(|| PageError::NotFound("the ACL".to_owned()))
 }
 
-pub(super) fn delete_page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) fn delete_page(form: Form<'_>) -> Result<Html, PageError> {
     let acl = existing(form)?;
     let consequence = match acl.permission {
         Permission::Allow => {

@@ -1,6 +1,6 @@
 //! Starts and cancels the drain of a broker. Like `dohle drain`, the console rejects a drain that could not finish.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::action::Action;
 use super::apply::{Change, Effect, conceal, message_of};
@@ -25,7 +25,7 @@ async fn checked_broker(form: Form<'_>) -> Result<NodeId, PageError> {
     Ok(id)
 }
 
-pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) async fn page(form: Form<'_>) -> Result<Html, PageError> {
     let id = checked_broker(form).await?;
     let image = form.image()?;
     let (mut replicas, mut leaders) = (0_usize, 0_usize);

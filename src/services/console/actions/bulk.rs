@@ -2,7 +2,7 @@
 //!
 //! A bulk action has no rules of its own. Each object gets the permission check, the preview and the version check of the single action.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::action::Action;
 use super::forms::Form;
@@ -65,7 +65,7 @@ pub(super) fn is_unchanged(part: Form<'_>) -> bool {
     part.action == Action::ConfigureTopic && topic_options::is_unchanged(part)
 }
 
-async fn preview_part(part: Form<'_>) -> Result<Markup, PageError> {
+async fn preview_part(part: Form<'_>) -> Result<Html, PageError> {
     permissions::enforce(part.viewer, part.action, part.name())?;
     match part.action {
         _ if is_unchanged(part) => Ok(html! { p.quiet { "The topic already has these values." } }),
@@ -81,7 +81,7 @@ async fn preview_part(part: Form<'_>) -> Result<Markup, PageError> {
     }
 }
 
-async fn preview(form: Form<'_>, parts: &[Fields]) -> Result<Markup, PageError> {
+async fn preview(form: Form<'_>, parts: &[Fields]) -> Result<Html, PageError> {
     let mut previews = Vec::new();
     for fields in parts {
         let preview = Box::pin(preview_part(form.part(fields))).await;
@@ -100,7 +100,7 @@ async fn preview(form: Form<'_>, parts: &[Fields]) -> Result<Markup, PageError> 
     Ok(form.confirmation(&[], content))
 }
 
-pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) async fn page(form: Form<'_>) -> Result<Html, PageError> {
     let (parts, names) = (parts(form)?, form.fields.selected());
     let inputs = match form.action {
         Action::ConfigureTopics => Some(topic_options::more_options(form)),

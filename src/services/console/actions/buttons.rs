@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::action::Action;
 use super::{permissions, quotas, replicas, topic_removal};
@@ -25,7 +25,7 @@ pub(super) fn button(
     label: &str,
     name: &str,
     more: &[(&str, &str)],
-) -> Markup {
+) -> Html {
     if !is_offered(viewer, action, name) {
         return html! {};
     }
@@ -46,7 +46,7 @@ pub(super) fn button(
 }
 
 /// A row of buttons. The style sheet hides the row if it is empty.
-pub(super) fn bar(viewer: &Viewer, actions: &[Action], name: &str) -> Markup {
+pub(super) fn bar(viewer: &Viewer, actions: &[Action], name: &str) -> Html {
     html! { div.buttons { @for &action in actions { (button(viewer, action, action.label(), name, &[])) } } }
 }
 
@@ -56,15 +56,15 @@ pub(crate) fn service_button(
     label: &str,
     name: &str,
     more: &[(&str, &str)],
-) -> Markup {
+) -> Html {
     button(viewer, Action::Service(action), label, name, more)
 }
 
-pub(crate) fn topic_list_buttons(viewer: &Viewer) -> Markup {
+pub(crate) fn topic_list_buttons(viewer: &Viewer) -> Html {
     bar(viewer, &[Action::CreateTopic], "")
 }
 
-pub(crate) fn topic_buttons(viewer: &Viewer, topic: &str) -> Markup {
+pub(crate) fn topic_buttons(viewer: &Viewer, topic: &str) -> Html {
     let mut actions = vec![
         Action::ConfigureTopic,
         Action::AddPartitions,
@@ -80,11 +80,11 @@ pub(crate) fn topic_buttons(viewer: &Viewer, topic: &str) -> Markup {
     bar(viewer, &actions, topic)
 }
 
-pub(crate) fn group_list_buttons(viewer: &Viewer) -> Markup {
+pub(crate) fn group_list_buttons(viewer: &Viewer) -> Html {
     bar(viewer, &[Action::CreateGroup], "")
 }
 
-pub(crate) fn group_buttons(viewer: &Viewer, group: &str) -> Markup {
+pub(crate) fn group_buttons(viewer: &Viewer, group: &str) -> Html {
     let own = |action: Action| button(viewer, action, action.label(), group, &[]);
     html! { div.buttons {
         (own(Action::ResetOffsets))
@@ -93,7 +93,7 @@ pub(crate) fn group_buttons(viewer: &Viewer, group: &str) -> Markup {
     } }
 }
 
-pub(crate) fn hanging_finder(viewer: &Viewer) -> Markup {
+pub(crate) fn hanging_finder(viewer: &Viewer) -> Html {
     html! { @if is_offered(viewer, Action::AbortHanging, "") {
         h2 { "Hanging transactions" }
         p.quiet { "A transaction that is open in a partition, but not at its coordinator, never times out and is not listed above." }
@@ -104,16 +104,12 @@ pub(crate) fn hanging_finder(viewer: &Viewer) -> Markup {
     } }
 }
 
-pub(crate) fn transaction_button(viewer: &Viewer, id: &str) -> Markup {
+pub(crate) fn transaction_button(viewer: &Viewer, id: &str) -> Html {
     button(viewer, Action::AbortTransaction, "Abort", id, &[])
 }
 
 /// Opens the copy form with the search in `params`.
-pub(crate) fn copy_button(
-    viewer: &Viewer,
-    topic: &str,
-    params: &BTreeMap<String, String>,
-) -> Markup {
+pub(crate) fn copy_button(viewer: &Viewer, topic: &str, params: &BTreeMap<String, String>) -> Html {
     let names = [
         "from",
         "to",
@@ -136,7 +132,7 @@ pub(crate) fn copy_button(
 }
 
 /// Needs no confirmation, because a second click undoes the change.
-pub(crate) fn balance_button(viewer: &Viewer, is_paused: bool) -> Markup {
+pub(crate) fn balance_button(viewer: &Viewer, is_paused: bool) -> Html {
     let action = if is_paused {
         Action::ResumeBalancing
     } else {
@@ -161,7 +157,7 @@ fn drain_action(viewer: &Viewer, broker: i32) -> Action {
     }
 }
 
-pub(crate) fn broker_buttons(viewer: &Viewer, broker: i32) -> Markup {
+pub(crate) fn broker_buttons(viewer: &Viewer, broker: i32) -> Html {
     let id = broker.to_string();
     html! { div.buttons {
         (button(viewer, Action::ConfigureBroker, "Change options of all brokers", "", &[]))
@@ -169,7 +165,7 @@ pub(crate) fn broker_buttons(viewer: &Viewer, broker: i32) -> Markup {
     } }
 }
 
-pub(crate) fn access_buttons(viewer: &Viewer) -> Markup {
+pub(crate) fn access_buttons(viewer: &Viewer) -> Html {
     html! { div.buttons {
         (button(viewer, Action::GrantAccess, Action::GrantAccess.label(), "", &[]))
         (button(viewer, Action::AddAcl, Action::AddAcl.label(), "", &[]))
@@ -178,7 +174,7 @@ pub(crate) fn access_buttons(viewer: &Viewer) -> Markup {
     } }
 }
 
-pub(crate) fn acl_buttons(viewer: &Viewer, acl: &Acl) -> Markup {
+pub(crate) fn acl_buttons(viewer: &Viewer, acl: &Acl) -> Html {
     let pattern = acl.pattern.code().to_string();
     let permission = acl.permission.code().to_string();
     let fields = [
@@ -192,14 +188,14 @@ pub(crate) fn acl_buttons(viewer: &Viewer, acl: &Acl) -> Markup {
     button(viewer, Action::DeleteAcl, "Delete", &acl.principal, &fields)
 }
 
-pub(crate) fn user_buttons(viewer: &Viewer, user: &str) -> Markup {
+pub(crate) fn user_buttons(viewer: &Viewer, user: &str) -> Html {
     html! {
         (button(viewer, Action::SetUser, "Change password", user, &[]))
         (button(viewer, Action::DeleteUser, "Delete", user, &[]))
     }
 }
 
-pub(crate) fn quota_buttons(viewer: &Viewer, entity: &QuotaEntity) -> Markup {
+pub(crate) fn quota_buttons(viewer: &Viewer, entity: &QuotaEntity) -> Html {
     let Some([user, client, ip]) = quotas::entity_fields(entity) else {
         return html! {};
     };

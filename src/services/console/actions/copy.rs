@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::apply::{Change, Effect};
 use super::forms::Form;
@@ -333,7 +333,7 @@ async fn placement_warning(form: Form<'_>, plan: &Plan) -> Result<Option<String>
     )))
 }
 
-async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
+async fn preview(form: Form<'_>) -> Result<Html, PageError> {
     let (mut plan, client) = (Plan::parse(form)?, form.client()?);
     let zone = Zone::parse(form.fields.trimmed("zone")).map_err(PageError::BadRequest)?;
     let bound = |field: &str, default| match form.fields.trimmed(field) {
@@ -396,7 +396,7 @@ async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
     ))
 }
 
-pub(super) async fn page(form: Form<'_>) -> Markup {
+pub(super) async fn page(form: Form<'_>) -> Html {
     let preview = match form.wants_preview() {
         true => preview_or_error(Box::pin(preview(form)).await),
         false => html! {},

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::action::Action;
 use crate::admission::read_only;
@@ -55,12 +55,12 @@ impl<'a> Form<'a> {
         self.fields.get("preview").is_some()
     }
 
-    pub(super) fn input(self, field: &str, label: &str, hint: &str) -> Markup {
+    pub(super) fn input(self, field: &str, label: &str, hint: &str) -> Html {
         self.input_with(field, label, hint, "")
     }
 
     /// `initial` is the value until the form is submitted.
-    pub(super) fn input_with(self, field: &str, label: &str, hint: &str, initial: &str) -> Markup {
+    pub(super) fn input_with(self, field: &str, label: &str, hint: &str, initial: &str) -> Html {
         let value = self.fields.get(field).unwrap_or(initial);
         html! {
             label {
@@ -71,12 +71,12 @@ impl<'a> Form<'a> {
         }
     }
 
-    pub(super) fn zone_input(self) -> Markup {
+    pub(super) fn zone_input(self) -> Html {
         self.input_with("zone", "Time zone", "UTC, Europe/Berlin or +01:00", "UTC")
     }
 
     /// `choices` are pairs of a value and its label.
-    pub(super) fn select(self, field: &str, label: &str, choices: &[(&str, &str)]) -> Markup {
+    pub(super) fn select(self, field: &str, label: &str, choices: &[(&str, &str)]) -> Html {
         let chosen = self.fields.exact(field);
         html! {
             label {
@@ -88,7 +88,7 @@ impl<'a> Form<'a> {
         }
     }
 
-    pub(super) fn textarea(self, field: &str, label: &str, hint: &str) -> Markup {
+    pub(super) fn textarea(self, field: &str, label: &str, hint: &str) -> Html {
         html! {
             label.whole {
                 (label)
@@ -98,11 +98,11 @@ impl<'a> Form<'a> {
         }
     }
 
-    pub(super) fn typed_name(self) -> Markup {
+    pub(super) fn typed_name(self) -> Html {
         html! { @if self.fields.part.is_none() { (Self::typed_confirmation(self.name())) } }
     }
 
-    pub(super) fn typed_confirmation(text: &str) -> Markup {
+    pub(super) fn typed_confirmation(text: &str) -> Html {
         html! {
             label.whole {
                 span { "Type " code { (text) } " to confirm" }
@@ -111,12 +111,12 @@ impl<'a> Form<'a> {
         }
     }
 
-    fn cancel_link(self) -> Markup {
+    fn cancel_link(self) -> Html {
         html! { a href=(self.action.path_before(self.viewer, self.name())) { "Cancel" } }
     }
 
     /// A form that applies the action.
-    pub(super) fn post_form(self, content: Markup) -> Markup {
+    pub(super) fn post_form(self, content: Html) -> Html {
         let class = if self.action.is_removal() {
             "danger"
         } else {
@@ -138,7 +138,7 @@ impl<'a> Form<'a> {
     }
 
     /// A form that reloads the page with a preview.
-    pub(super) fn preview_form(self, inputs: Markup) -> Markup {
+    pub(super) fn preview_form(self, inputs: Html) -> Html {
         let (method, suffix) = match self.action.posts_preview() {
             true => ("post", "/preview"),
             false => ("get", ""),
@@ -155,7 +155,7 @@ impl<'a> Form<'a> {
 
     /// The confirmation form. It shows `preview` and posts the fields from which the preview was built. `pins` are the `VERSION` or `OFFSETS` fields
     /// that identify the state shown to the user.
-    pub(super) fn confirmation(self, pins: &[(&str, &str)], preview: Markup) -> Markup {
+    pub(super) fn confirmation(self, pins: &[(&str, &str)], preview: Html) -> Html {
         if let Some(index) = self.fields.part {
             return html! {
                 @for (field, value) in pins { input type="hidden" name={ (field) "." (index) } value=(value); }

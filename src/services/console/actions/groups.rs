@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::action::Action;
 use super::apply::{Change, Effect};
@@ -107,7 +107,7 @@ impl GroupState {
     }
 }
 
-pub(super) async fn reset_page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) async fn reset_page(form: Form<'_>) -> Result<Html, PageError> {
     let group = GroupState::load(form).await?;
     let preview = match (form.wants_preview(), group.require_inactive(form.name())) {
         (true, Ok(())) => preview_or_error(reset_preview(form, &group).await),
@@ -204,7 +204,7 @@ pub(super) fn selected_partitions(
     Ok(if selected.is_empty() { all } else { selected })
 }
 
-pub(super) fn target_inputs(form: Form<'_>) -> Markup {
+pub(super) fn target_inputs(form: Form<'_>) -> Html {
     html! {
         (form.select("to", "Reset to", &TARGETS))
         (form.input("value", "Time, offset or shift", "For example 9:00, 2026-12-23 09:00, 15m, 1200 or -100"))
@@ -238,7 +238,7 @@ fn parse_target(kind: &str, value: &str, zone: &Zone) -> Result<Target, String> 
     Err(format!("invalid {kind} '{value}': expected {expected}"))
 }
 
-pub(super) async fn reset_preview(form: Form<'_>, group: &GroupState) -> Result<Markup, PageError> {
+pub(super) async fn reset_preview(form: Form<'_>, group: &GroupState) -> Result<Html, PageError> {
     let (fields, image) = (form.fields, form.image()?);
     let zone = Zone::parse(fields.trimmed("zone")).map_err(PageError::BadRequest)?;
     let target = parse_target(fields.trimmed("to"), fields.trimmed("value"), &zone)
@@ -280,8 +280,8 @@ pub(super) fn reset_confirmation(
     image: &MetadataImage,
     group: &GroupState,
     rows: &[Row],
-    notes: Markup,
-) -> Markup {
+    notes: Html,
+) -> Html {
     let offsets: Offsets = rows
         .iter()
         .map(|row| (row.partition.clone(), row.new))
@@ -301,7 +301,7 @@ pub(super) fn reset_confirmation(
     )
 }
 
-fn reset_table(rows: &[Row]) -> Markup {
+fn reset_table(rows: &[Row]) -> Html {
     let counts = || rows.iter().filter_map(Row::counts);
     let replayed: i64 = counts().map(|(replayed, _)| replayed).sum();
     let skipped: i64 = counts().map(|(_, skipped)| skipped).sum();
@@ -383,7 +383,7 @@ pub(super) async fn prepare_reset(form: Form<'_>) -> Result<Change, PageError> {
     })
 }
 
-pub(super) async fn delete_page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) async fn delete_page(form: Form<'_>) -> Result<Html, PageError> {
     let group = GroupState::load(form).await?;
     group.require_inactive(form.name())?;
     let mut topics: BTreeMap<&str, usize> = BTreeMap::new();

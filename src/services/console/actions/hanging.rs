@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::apply::{Change, Effect, rejected};
 use super::forms::Form;
@@ -68,7 +68,7 @@ fn details(found: &[OpenTransaction]) -> String {
     each.collect::<Vec<_>>().join("; ")
 }
 
-pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) async fn page(form: Form<'_>) -> Result<Html, PageError> {
     let found = find(form).await?;
     if found.is_empty() {
         return Ok(empty(

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::action::Action;
 use super::apply::{Change, Effect};
@@ -27,7 +27,7 @@ const MAX_METADATA_BYTES: usize = 256 << 10;
 
 type Commits = BTreeMap<TopicPartition, Committed>;
 
-pub(super) async fn page(form: Form<'_>) -> Markup {
+pub(super) async fn page(form: Form<'_>) -> Html {
     let preview = match form.wants_preview() {
         true => preview_or_error(Box::pin(preview(form)).await),
         false => html! {},
@@ -47,7 +47,7 @@ pub(super) async fn page(form: Form<'_>) -> Markup {
     html! { (form.preview_form(inputs)) (preview) }
 }
 
-async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
+async fn preview(form: Form<'_>) -> Result<Html, PageError> {
     permissions::enforce_named(form)?;
     let target = GroupState::load(form).await?;
     target.require_inactive(form.name())?;
@@ -93,7 +93,7 @@ fn encode_metadata(rows: &[Row], commits: &Commits) -> Result<String, PageError>
     Ok(encoded)
 }
 
-async fn copy_preview(form: Form<'_>, target: &GroupState) -> Result<Markup, PageError> {
+async fn copy_preview(form: Form<'_>, target: &GroupState) -> Result<Html, PageError> {
     form.fields.required("source", "source group")?;
     let (name, image) = (form.fields.exact("source"), form.image()?);
     if name == form.name() {

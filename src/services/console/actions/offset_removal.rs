@@ -1,6 +1,6 @@
 //! Deletes a group's offsets in one topic. The coordinator rejects this while the group is subscribed to the topic.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::apply::{Change, Effect};
 use super::forms::Form;
@@ -37,7 +37,7 @@ fn selected(form: Form<'_>, group: &GroupState) -> Result<(Offsets, String), Pag
     Ok((offsets, version))
 }
 
-fn preview(form: Form<'_>, group: &GroupState) -> Result<Markup, PageError> {
+fn preview(form: Form<'_>, group: &GroupState) -> Result<Html, PageError> {
     let (offsets, version) = selected(form, group)?;
     let content = html! {
         p { "These offsets are deleted. The group keeps its offsets in other topics, and no records are deleted." }
@@ -52,7 +52,7 @@ fn preview(form: Form<'_>, group: &GroupState) -> Result<Markup, PageError> {
     Ok(form.confirmation(&[(VERSION, &version)], content))
 }
 
-pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) async fn page(form: Form<'_>) -> Result<Html, PageError> {
     let group = GroupState::load(form).await?;
     let mut topics: Vec<(&str, &str)> = group
         .offsets

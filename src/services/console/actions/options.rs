@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::action::Action;
 use super::apply::{Change, Effect, rejected};
@@ -72,7 +72,7 @@ fn plan(form: Form<'_>) -> Result<(Edits, String), PageError> {
     Ok((edits, version))
 }
 
-pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) async fn page(form: Form<'_>) -> Result<Html, PageError> {
     let ((kind, to), client) = (destination(form)?, form.client()?);
     let options = soon(configs::of(&client, kind, form.name(), to)).await?;
     let preview = match form.wants_preview() {
@@ -88,7 +88,7 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
     })
 }
 
-async fn preview(form: Form<'_>, options: &[configs::Opt]) -> Result<Markup, PageError> {
+async fn preview(form: Form<'_>, options: &[configs::Opt]) -> Result<Html, PageError> {
     let (edits, version) = plan(form)?;
     alter(form, &edits, true).await?;
     let values: Options = options

@@ -1,6 +1,6 @@
 //! The checkboxes and buttons with which a list starts a bulk action. They are absent unless the viewer may change a listed object.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::action::Action;
 use super::buttons::is_offered;
@@ -50,18 +50,18 @@ impl Picker {
         Self(actions)
     }
 
-    pub(crate) fn heading(&self) -> Markup {
+    pub(crate) fn heading(&self) -> Html {
         html! { @if !self.0.is_empty() { th.pick { input type="checkbox" aria-label="Select all" data-select-all; } } }
     }
 
     /// An internal topic has no checkbox, so that selecting all topics does not include it.
-    pub(crate) fn cell(&self, name: &str) -> Markup {
+    pub(crate) fn cell(&self, name: &str) -> Html {
         html! { @if !self.0.is_empty() { td.pick { @if internal_topics::find(name).is_none() {
             input type="checkbox" name={ (SELECT) (name) } aria-label={ "Select " (name) };
         } } } }
     }
 
-    pub(crate) fn around(&self, table: Markup) -> Markup {
+    pub(crate) fn around(&self, table: Html) -> Html {
         html! { form.picker {
             (table)
             div.picked { @for action in &self.0 { button.danger[action.is_removal()] formaction=(action.path()) { (action.label()) } } }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::action::Action;
 use super::apply::{Change, Effect};
@@ -97,11 +97,11 @@ fn current_limits(form: Form<'_>) -> Result<Limits, PageError> {
     Ok(limits)
 }
 
-fn limit_list(limits: &Limits) -> Markup {
+fn limit_list(limits: &Limits) -> Html {
     html! { ul { @for (name, value) in limits { li { code { (name) "=" (value) } } } } }
 }
 
-pub(super) fn set_page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) fn set_page(form: Form<'_>) -> Result<Html, PageError> {
     let limits = current_limits(form)?;
     Ok(form.post_form(html! {
         input type="hidden" name=(VERSION) value=(version_of(&limits));
@@ -118,7 +118,7 @@ pub(super) fn set_page(form: Form<'_>) -> Result<Markup, PageError> {
     }))
 }
 
-pub(super) fn delete_page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) fn delete_page(form: Form<'_>) -> Result<Html, PageError> {
     let (limits, entity) = (current_limits(form)?, describe(&entity_of(form.fields)));
     if limits.is_empty() {
         return Err(PageError::NotFound(format!("the quota of {entity}")));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::apply::{Change, Effect, rejected};
 use super::forms::Form;
@@ -188,7 +188,7 @@ fn plan(form: Form<'_>) -> Result<(Vec<Move>, String), PageError> {
     Ok((moves, version))
 }
 
-fn move_table(moves: &[Move]) -> Markup {
+fn move_table(moves: &[Move]) -> Html {
     html! {
         div.wide.scroll { table {
             thead { tr { th.number { "Partition" } th { "Current replicas" } th { "New replicas" } } }
@@ -197,7 +197,7 @@ fn move_table(moves: &[Move]) -> Markup {
     }
 }
 
-async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
+async fn preview(form: Form<'_>) -> Result<Html, PageError> {
     let (moves, version) = plan(form)?;
     let factor = moves.first().map_or(0, |change| change.new.len());
     let below_minimum = min_isr_warning(form, factor).await;
@@ -224,7 +224,7 @@ async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
     Ok(form.confirmation(&[(VERSION, &version)], content))
 }
 
-pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) async fn page(form: Form<'_>) -> Result<Html, PageError> {
     let factor = topics::find(form)?.replication_factor().to_string();
     let inputs = html! {
         (form.input_with("replicas", "Replication factor", &format!("Currently {factor}"), &factor))
@@ -295,7 +295,7 @@ fn plan_cancellation(form: Form<'_>) -> Result<(Vec<Move>, String), PageError> {
     Ok((moves, version))
 }
 
-pub(super) fn cancellation_page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) fn cancellation_page(form: Form<'_>) -> Result<Html, PageError> {
     let (moves, version) = plan_cancellation(form)?;
     let content = html! {
         (move_table(&moves))

@@ -1,6 +1,6 @@
 //! Passes the actions that services offer to their owners.
 
-use maud::Markup;
+use maud::Html;
 
 use super::apply::{Change, Effect, conceal};
 use super::forms::Form;
@@ -20,7 +20,7 @@ pub(super) fn find<'a>(
     })
 }
 
-pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) async fn page(form: Form<'_>) -> Result<Html, PageError> {
     let (owner, action) = find(form.viewer, form.action.slug()).ok_or(PageError::Internal)?;
     owner.render(action, &form).await
 }
@@ -50,27 +50,27 @@ impl actions::Form for Form<'_> {
         super::permissions::enforce_named(*self)
     }
 
-    fn input_with(&self, field: &str, label: &str, hint: &str, initial: &str) -> Markup {
+    fn input_with(&self, field: &str, label: &str, hint: &str, initial: &str) -> Html {
         Form::input_with(*self, field, label, hint, initial)
     }
 
-    fn select(&self, field: &str, label: &str, choices: &[(&str, &str)]) -> Markup {
+    fn select(&self, field: &str, label: &str, choices: &[(&str, &str)]) -> Html {
         Form::select(*self, field, label, choices)
     }
 
-    fn typed_name(&self) -> Markup {
+    fn typed_name(&self) -> Html {
         Form::typed_name(*self)
     }
 
-    fn post_form(&self, content: Markup) -> Markup {
+    fn post_form(&self, content: Html) -> Html {
         Form::post_form(*self, content)
     }
 
-    fn preview_form(&self, inputs: Markup) -> Markup {
+    fn preview_form(&self, inputs: Html) -> Html {
         Form::preview_form(*self, inputs)
     }
 
-    fn confirmation(&self, pins: &[(&str, &str)], preview: Markup) -> Markup {
+    fn confirmation(&self, pins: &[(&str, &str)], preview: Html) -> Html {
         Form::confirmation(*self, pins, preview)
     }
 

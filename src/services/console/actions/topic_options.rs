@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::apply::{Change, Effect, rejected};
 use super::forms::Form;
@@ -37,7 +37,7 @@ pub(super) type Options = BTreeMap<String, String>;
 /// `None` restores the default.
 pub(super) type Edits = Vec<(String, Option<String>)>;
 
-pub(super) fn more_options(form: Form<'_>) -> Markup {
+pub(super) fn more_options(form: Form<'_>) -> Html {
     form.textarea(
         "more",
         if form.action.is_bulk() {
@@ -121,7 +121,7 @@ pub(super) async fn effective(client: &Client, topic: &str) -> Result<Options, P
     Ok(options)
 }
 
-pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) async fn page(form: Form<'_>) -> Result<Html, PageError> {
     let (current, version) = overrides(form)?;
     let client = form.client()?;
     let values = effective(&client, form.name()).await?;
@@ -155,7 +155,7 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
 }
 
 /// The preview without the inputs.
-pub(super) async fn preview_only(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) async fn preview_only(form: Form<'_>) -> Result<Html, PageError> {
     let (current, version) = overrides(form)?;
     let values = effective(&*form.client()?, form.name()).await?;
     preview(form, &current, &values, &version).await
@@ -193,7 +193,7 @@ async fn preview(
     current: &Options,
     values: &Options,
     version: &str,
-) -> Result<Markup, PageError> {
+) -> Result<Html, PageError> {
     let changes = edits(form.fields, current)?;
     let client = form.client()?;
     alter(&client, form.name(), &changes, true).await?;
@@ -207,7 +207,7 @@ pub(super) async fn deletions(
     client: &Client,
     resource: (i8, &str),
     changes: &[(String, Option<String>)],
-) -> Markup {
+) -> Html {
     const MAX_ROWS: usize = 100;
     let operations = operations(changes);
     let Ok(deletions) = soon(facts::deletions(client, resource, &operations)).await else {
@@ -228,7 +228,7 @@ pub(super) async fn deletions(
 }
 
 /// A table of the changes next to the effective `values`.
-pub(super) fn comparison(changes: &[(String, Option<String>)], values: &Options) -> Markup {
+pub(super) fn comparison(changes: &[(String, Option<String>)], values: &Options) -> Html {
     let old = |option: &str| values.get(option).cloned();
     let is_risky = changes
         .iter()

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::action::Action;
 use super::apply::{Change, Effect};
@@ -129,9 +129,9 @@ async fn producers(client: &Client, topic: &str) -> Option<Vec<String>> {
 }
 
 struct ClusterFacts {
-    size_tiles: Markup,
-    size_note: Markup,
-    producers: Markup,
+    size_tiles: Html,
+    size_note: Html,
+    producers: Html,
 }
 
 /// Sizes and clients require `Describe` on the cluster.
@@ -190,11 +190,11 @@ async fn cluster_facts(
     })
 }
 
-fn remainder(count: usize) -> Markup {
+fn remainder(count: usize) -> Html {
     html! { @if count > MAX_LISTED { p.quiet { "And " (count - MAX_LISTED) " more." } } }
 }
 
-fn group_list(viewer: &Viewer, groups: &[String], is_complete: bool) -> Markup {
+fn group_list(viewer: &Viewer, groups: &[String], is_complete: bool) -> Html {
     html! {
         h2 { "Groups with offsets in this topic" }
         @if groups.is_empty() && is_complete { p.quiet { "None found." } }
@@ -207,7 +207,7 @@ fn group_list(viewer: &Viewer, groups: &[String], is_complete: bool) -> Markup {
     }
 }
 
-pub(super) async fn affected_groups(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) async fn affected_groups(form: Form<'_>) -> Result<Html, PageError> {
     let client = form.client()?;
     let (groups, is_complete) = consumer_groups(form.viewer, &client, form.name()).await;
     Ok(group_list(form.viewer, &groups, is_complete))
@@ -227,7 +227,7 @@ pub(super) fn require_delete_policy(form: Form<'_>, verb: &str) -> Result<(), Pa
     }
 }
 
-async fn service_warnings(form: Form<'_>) -> Result<Markup, PageError> {
+async fn service_warnings(form: Form<'_>) -> Result<Html, PageError> {
     if form.action != Action::DeleteTopic {
         return Ok(html! {});
     }
@@ -236,7 +236,7 @@ async fn service_warnings(form: Form<'_>) -> Result<Markup, PageError> {
     Ok(html! { @for (_, text) in &warnings { (warning(text)) } })
 }
 
-pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) async fn page(form: Form<'_>) -> Result<Html, PageError> {
     let (name, topic, client) = (form.name(), topics::find(form)?, form.client()?);
     let is_deletion = form.action == Action::DeleteTopic;
     let leaders = leaders_of(&topic);
@@ -327,7 +327,7 @@ pub(super) fn prepare_delete(form: Form<'_>) -> Result<Change, PageError> {
 }
 
 /// Whether the deletion of a topic or of its records can be undone.
-pub(super) fn undo_note(topic: &str) -> Markup {
+pub(super) fn undo_note(topic: &str) -> Html {
     html! { p {
         @if dohle_controller::topics::is_internal(topic) { "This cannot be undone." }
         @else { "The Restore page can undo this within log.deletion.grace.ms, which is a day by default, unless the brokers need the disk space." }

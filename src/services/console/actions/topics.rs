@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::apply::{Change, Effect, rejected};
 use super::forms::Form;
@@ -46,7 +46,7 @@ pub(super) fn version(topic: &TopicImage) -> String {
     version_of(&(topic.id.to_string(), topic.partition_count()))
 }
 
-pub(super) fn create_page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) fn create_page(form: Form<'_>) -> Result<Html, PageError> {
     let node = form.viewer.state().node()?;
     let config = node.config();
     let factor = replication::default_factor(&node.metadata(), config.chosen_replication_factor());
@@ -142,7 +142,7 @@ fn new_count(form: Form<'_>, topic: &TopicImage) -> Result<i32, PageError> {
     })
 }
 
-pub(super) fn partitions_page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) fn partitions_page(form: Form<'_>) -> Result<Html, PageError> {
     let topic = find(form)?;
     let current = topic.partition_count();
     let preview = new_count(form, &topic).map(|count| {

@@ -1,6 +1,6 @@
 //! Aborts an open transaction as its timeout would. The coordinator checks that it is still the previewed one.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::apply::{Change, Effect, rejected};
 use super::forms::Form;
@@ -35,7 +35,7 @@ async fn find_open(form: Form<'_>) -> Result<(TransactionState, String), PageErr
     Ok((state, version))
 }
 
-pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) async fn page(form: Form<'_>) -> Result<Html, PageError> {
     let (state, version) = find_open(form).await?;
     let content = html! {
         dl.tiles {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::apply::{Change, Effect};
 use super::forms::Form;
@@ -26,7 +26,7 @@ struct Row {
     end: i64,
 }
 
-pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) async fn page(form: Form<'_>) -> Result<Html, PageError> {
     topic_removal::require_delete_policy(form, "trimmed")?;
     let preview = match form.wants_preview() {
         true => preview_or_error(Box::pin(preview(form)).await),
@@ -74,7 +74,7 @@ async fn plan(form: Form<'_>, before: Moment) -> Result<(Vec<Row>, Vec<String>),
     Ok((rows.collect(), warnings))
 }
 
-async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
+async fn preview(form: Form<'_>) -> Result<Html, PageError> {
     let version = topics::version(&*topics::find(form)?);
     let zone = Zone::parse(form.fields.trimmed("zone")).map_err(PageError::BadRequest)?;
     let before = Moment::parse(form.fields.required("before", "position")?, &zone);

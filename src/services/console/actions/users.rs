@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::apply::{Change, Effect};
 use super::forms::Form;
@@ -23,7 +23,7 @@ fn command(user: &str, mechanism: ScramMechanism, credential: Option<ScramCreden
     }]))
 }
 
-pub(super) fn set_page(form: Form<'_>) -> Markup {
+pub(super) fn set_page(form: Form<'_>) -> Html {
     form.post_form(html! {
         p.whole.quiet { "Sets the password for SCRAM-SHA-256 and SCRAM-SHA-512. If the user exists, the old password stops working, and its connections are closed." }
         div.whole { (form.input("name", "User name", "")) }
@@ -88,7 +88,7 @@ fn existing(form: Form<'_>) -> Result<(Vec<ScramMechanism>, String), PageError> 
     }
 }
 
-pub(super) fn delete_page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) fn delete_page(form: Form<'_>) -> Result<Html, PageError> {
     let (mechanisms, version) = existing(form)?;
     let names: Vec<&str> = mechanisms
         .iter()

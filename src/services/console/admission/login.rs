@@ -8,7 +8,7 @@ use axum::extract::{ConnectInfo, Query, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::routing::{get, post};
 use crate::state::ConsoleState;
@@ -244,7 +244,7 @@ fn failure(
     (status, page("Login failed", body)).into_response()
 }
 
-fn links(path: &str, accepts_passwords: bool) -> Markup {
+fn links(path: &str, accepts_passwords: bool) -> Html {
     let next = [("next", return_path(path))];
     html! {
         p { a href=(with_query(LOGIN, &next)) { strong { "Log in with single sign-on" } } }
@@ -255,7 +255,7 @@ fn links(path: &str, accepts_passwords: bool) -> Markup {
 }
 
 /// A frame without navigation or scripts, because there is no viewer yet.
-fn page(title: &str, body: Markup) -> Markup {
+fn page(title: &str, body: Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use crate::actions;
@@ -224,7 +224,7 @@ async fn show(
 }
 
 /// Names the access that the listed ACLs do not show.
-fn omissions(viewer: &Viewer, words: &str) -> Markup {
+fn omissions(viewer: &Viewer, words: &str) -> Html {
     let Ok(node) = viewer.state().node() else {
         return html! {};
     };
@@ -251,7 +251,7 @@ fn omissions(viewer: &Viewer, words: &str) -> Markup {
     }
 }
 
-fn template(viewer: &Viewer, found: &Rights, words: &str, is_on: bool) -> Markup {
+fn template(viewer: &Viewer, found: &Rights, words: &str, is_on: bool) -> Html {
     let body = html! {
         (actions::access_buttons(viewer))
         @if !is_on { p.problem { "Authorization is disabled: authorizer.class.name is not set, so ACLs have no effect and all operations are allowed." } }
@@ -291,7 +291,7 @@ fn template(viewer: &Viewer, found: &Rights, words: &str, is_on: bool) -> Markup
     page(viewer, Section::Access, "Access", body)
 }
 
-fn acl_table(viewer: &Viewer, rules: &[Rule]) -> Markup {
+fn acl_table(viewer: &Viewer, rules: &[Rule]) -> Html {
     html! { div.wide { table {
         thead { tr { th { "User" } th { "Permission" } th { "Operation" } th { "Resource type" } th { "Name" } th { "Host" } th aria-label="Actions" {} } }
         tbody { @for rule in rules { tr {

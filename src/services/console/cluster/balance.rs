@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::actions::balance_button;
 use crate::admission::viewer::Viewer;
@@ -54,7 +54,7 @@ fn template(
         leaders,
         ..
     }: &Status,
-) -> Markup {
+) -> Html {
     html! { div id="balance" data-refresh {
         div.switch {
             p { (if spread.paused { "Automatic rebalancing is paused." } else { "Automatic rebalancing is on." }) }
@@ -89,7 +89,7 @@ fn template(
     } }
 }
 
-fn plan(plan: &Progress) -> Markup {
+fn plan(plan: &Progress) -> Html {
     html! {
         p { (if plan.is_preview { "A rebalance is due because " } else { "Rebalancing because " }) (plan.cause.describe()) "." }
         dl.tiles {

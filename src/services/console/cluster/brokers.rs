@@ -3,7 +3,7 @@
 use axum::Extension;
 use axum::extract::{Path, State};
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -143,7 +143,7 @@ async fn show_all(
     state: &ConsoleState,
     viewer: &Viewer,
     found: Vec<Broker>,
-) -> Result<Markup, PageError> {
+) -> Result<Html, PageError> {
     let ensemble = view::of(state.ensemble()?).await.unwrap_or_default();
     let spread = super::balance::find(state, viewer).await?.spread;
     Ok(template(viewer, &found, &ensemble, &spread))
@@ -165,13 +165,13 @@ fn tone(state: &str) -> Tone {
     }
 }
 
-fn disk(disk: &Disk) -> Markup {
+fn disk(disk: &Disk) -> Html {
     let shown =
         |count: Option<i64>| count.map_or_else(|| "?".to_owned(), |count| bytes(count as f64));
     html! { div { code { (disk.dir) } " " small { (shown(disk.free_bytes)) " free of " (shown(disk.total_bytes)) } } }
 }
 
-fn template(viewer: &Viewer, found: &[Broker], ensemble: &Value, spread: &Spread) -> Markup {
+fn template(viewer: &Viewer, found: &[Broker], ensemble: &Value, spread: &Spread) -> Html {
     let body = html! {
         div.wide { table {
             thead { tr {
@@ -210,7 +210,7 @@ fn template(viewer: &Viewer, found: &[Broker], ensemble: &Value, spread: &Spread
 }
 
 /// The members of the ensemble, from the JSON of `/ensemble`.
-fn quorum(ensemble: &Value) -> Markup {
+fn quorum(ensemble: &Value) -> Html {
     let text = |value: &Value| match value {
         Value::Null => "–".to_owned(),
         Value::String(text) => text.clone(),

@@ -2,7 +2,7 @@
 
 use axum::Extension;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response, page};
@@ -85,11 +85,11 @@ async fn show(Extension(viewer): Extension<Viewer>, params: Params) -> Response 
     html_response(&viewer, Section::Clients, response)
 }
 
-fn rate(count: u64) -> Markup {
+fn rate(count: u64) -> Html {
     html! { @if count > 0 { (bytes(count as f64)) "/s" } @else { span.quiet { "–" } } }
 }
 
-fn template(found: &[ClientActivity], topic: &str) -> Markup {
+fn template(found: &[ClientActivity], topic: &str) -> Html {
     let throttled = found
         .iter()
         .filter(|activity| activity.throttled_percent > 0);

@@ -1,6 +1,6 @@
 //! The effective options of a topic or broker. They are fetched with DescribeConfigs, because only a broker knows its own configuration.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use dohle_base::cold::ColdSort;
@@ -79,7 +79,7 @@ pub(crate) async fn of(
 }
 
 /// A table of the options that are set, and a collapsed table of the defaults.
-pub(crate) fn tables(options: &[Opt], how: &str) -> Markup {
+pub(crate) fn tables(options: &[Opt], how: &str) -> Html {
     let at = options
         .iter()
         .position(|option| !option.is_set)
@@ -91,7 +91,7 @@ pub(crate) fn tables(options: &[Opt], how: &str) -> Markup {
     }
 }
 
-fn table(options: &[Opt]) -> Markup {
+fn table(options: &[Opt]) -> Html {
     html! { div.wide { table.options {
         thead { tr { th { "Option" } th { "Value" } th { "Source" } th { "Description" } } }
         tbody { @for option in options { tr {

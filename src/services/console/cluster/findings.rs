@@ -10,7 +10,7 @@ use std::pin::Pin;
 use axum::Extension;
 use axum::extract::{Path, State};
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::admission::viewer::Viewer;
 use crate::cluster::clients;
@@ -125,7 +125,7 @@ async fn of_metadata(
 }
 
 /// The findings on the overview page. Empty if the viewer may not describe the cluster.
-pub(crate) async fn of_cluster(state: &ConsoleState, viewer: &Viewer) -> Markup {
+pub(crate) async fn of_cluster(state: &ConsoleState, viewer: &Viewer) -> Html {
     let (Ok((mut brokers, partitions)), Ok(node)) =
         (of_metadata(state, viewer).await, state.node())
     else {
@@ -142,7 +142,7 @@ pub(crate) async fn of_cluster(state: &ConsoleState, viewer: &Viewer) -> Markup 
 }
 
 /// A page section with the findings known so far, and a link to the full explanation.
-pub(crate) fn part(words: &[&str], link: &str, known: &[Finding]) -> Markup {
+pub(crate) fn part(words: &[&str], link: &str, known: &[Finding]) -> Html {
     let path: String = words
         .iter()
         .map(|word| format!("/{}", segment(word)))

@@ -2,7 +2,7 @@
 
 use axum::Extension;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response, page};
@@ -51,7 +51,7 @@ async fn show(Extension(viewer): Extension<Viewer>) -> Response {
     html_response(&viewer, Section::Brokers, response)
 }
 
-fn broker(report: &Report) -> Markup {
+fn broker(report: &Report) -> Html {
     let size = |count: u64| bytes(count as f64);
     html! {
         h2 { "Broker " (report.broker) }

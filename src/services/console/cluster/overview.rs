@@ -3,7 +3,7 @@
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use crate::admission::viewer::Viewer;
@@ -126,7 +126,7 @@ async fn show(State(state): State<ConsoleState>, Extension(viewer): Extension<Vi
     html_response(&viewer, Section::Overview, page)
 }
 
-fn plots(history: Option<&History>) -> Markup {
+fn plots(history: Option<&History>) -> Html {
     html! {
         h2 { "Cluster traffic" }
         div id="traffic" data-refresh { @match history {
@@ -147,7 +147,7 @@ fn plots(history: Option<&History>) -> Markup {
     }
 }
 
-fn template(viewer: &Viewer, found: &Overview, plots: Markup, findings: Markup) -> Markup {
+fn template(viewer: &Viewer, found: &Overview, plots: Html, findings: Html) -> Html {
     let leader = found
         .leader
         .map_or_else(|| "none".to_owned(), |id| id.to_string());

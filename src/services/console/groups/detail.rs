@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use axum::Extension;
 use axum::extract::{Path, State};
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use super::streams::{self, Streams};
@@ -206,7 +206,7 @@ pub(super) async fn show(
     html_response(&viewer, Section::Groups, markup)
 }
 
-fn template(viewer: &Viewer, group: &Detail) -> Markup {
+fn template(viewer: &Viewer, group: &Detail) -> Html {
     let unknown = group.lag.unknown_partitions;
     let lag_tone = if unknown > 0 { Tone::Warn } else { Tone::Plain };
     let body = html! {
@@ -239,7 +239,7 @@ fn template(viewer: &Viewer, group: &Detail) -> Markup {
 }
 
 /// Links an offset to the record that the group reads next, or to the partition's last records if the group has no lag.
-fn offset_cell(viewer: &Viewer, row: &Partition, offset: Option<i64>) -> Markup {
+fn offset_cell(viewer: &Viewer, row: &Partition, offset: Option<i64>) -> Html {
     let Some(offset) = offset.filter(|offset| *offset >= 0 && viewer.may_read(&row.topic)) else {
         return html! { (or_dash(offset)) };
     };
@@ -257,7 +257,7 @@ fn offset_cell(viewer: &Viewer, row: &Partition, offset: Option<i64>) -> Markup 
     html! { a href=(topic_pages::path(&row.topic, &target)) title=(title) { (grouped(offset)) } }
 }
 
-fn partition_table(viewer: &Viewer, group: &Detail) -> Markup {
+fn partition_table(viewer: &Viewer, group: &Detail) -> Html {
     if group.partitions.is_empty() {
         return empty("This group has no offsets and no assigned partitions.", "");
     }
@@ -285,7 +285,7 @@ fn partition_table(viewer: &Viewer, group: &Detail) -> Markup {
     } } }
 }
 
-fn member_table(group: &Detail) -> Markup {
+fn member_table(group: &Detail) -> Html {
     if group.members.is_empty() {
         return empty(
             "This group has no active members.",

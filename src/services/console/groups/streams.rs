@@ -1,6 +1,6 @@
 //! The topology of a streams group, and the active, standby and warm-up tasks of its members.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use crate::admission::viewer::Viewer;
@@ -146,11 +146,11 @@ fn add_tasks(tasks: &mut Vec<Task>, member: &Member, role: &'static str, assigne
     }
 }
 
-fn topic_links(topics: &[String]) -> Markup {
+fn topic_links(topics: &[String]) -> Html {
     html! { @for topic in topics { div { a href=(topic_pages::path(topic, "")) { (topic) } } } }
 }
 
-pub(super) fn template(streams: &Streams) -> Markup {
+pub(super) fn template(streams: &Streams) -> Html {
     html! {
         h2 { "Topology" @if let Some(epoch) = streams.topology_epoch { " " small { "epoch " (epoch) } } }
         div.wide { table {

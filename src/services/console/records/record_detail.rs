@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::actions::copy_button;
 use crate::admission::read_only::offers_changes;
@@ -27,7 +27,7 @@ pub(crate) fn page(
     topic: &str,
     params: &BTreeMap<String, String>,
     record: &ListedRecord,
-) -> Markup {
+) -> Html {
     let ListedRecord { stored, shown } = record;
     let (partition, offset) = (stored.partition, stored.offset);
     let position = format!("{partition}-{offset}");
@@ -71,7 +71,7 @@ pub(crate) fn page(
     of_topic(viewer, topic, Tab::Messages, body)
 }
 
-fn field(name: &str, stored: Option<&[u8]>, shown: Option<&ShownField>) -> Markup {
+fn field(name: &str, stored: Option<&[u8]>, shown: Option<&ShownField>) -> Html {
     let (Some(stored), Some(shown)) = (stored, shown) else {
         return html! { h3 { (name) " " small { "null" } } };
     };
@@ -102,7 +102,7 @@ fn field(name: &str, stored: Option<&[u8]>, shown: Option<&ShownField>) -> Marku
     }
 }
 
-fn headers(headers: &[(String, Option<String>)], omitted: usize) -> Markup {
+fn headers(headers: &[(String, Option<String>)], omitted: usize) -> Html {
     let text = |text: &str| {
         let (text, is_cut) = truncated(text, MAX_HEADER_BYTES);
         html! { code.cut[is_cut] { (one_line(text)) } }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::actions::copy_button;
 use crate::admission::viewer::Viewer;
@@ -74,7 +74,7 @@ pub(crate) fn page(
     topic: &str,
     params: &Params,
     result: Result<(RecordQuery, Page), String>,
-) -> Markup {
+) -> Html {
     let body = html! {
         (form(params))
         @match &result {
@@ -85,7 +85,7 @@ pub(crate) fn page(
     of_topic(viewer, topic, Tab::Messages, body)
 }
 
-fn form(params: &Params) -> Markup {
+fn form(params: &Params) -> Html {
     let formats = record_query::formats(params);
     let select = |name: &str, chosen: Format| {
         html! { select name=(name) { @for (format, value, label) in Format::ALL {
@@ -136,7 +136,7 @@ fn results(
     params: &Params,
     query: &RecordQuery,
     page: &Page,
-) -> Markup {
+) -> Html {
     let (list, from) = (path(topic, ""), param(params, "from"));
     let view = |added: &[(&str, &str)]| link(&list, params, VIEW_PARAMS, added);
     let (older_cursor, newer_cursor) = (page.older.to_string(), page.newer.to_string());
@@ -201,7 +201,7 @@ fn results(
 }
 
 /// Links to the partitions that the newest page lacks. Their records may be recent, if a producer sets old timestamps.
-fn unlisted(list: &str, params: &Params, partitions: &[i32]) -> Markup {
+fn unlisted(list: &str, params: &Params, partitions: &[i32]) -> Html {
     html! { @if !partitions.is_empty() { p.note.unlisted {
         "Not on this page, because their last records have older timestamps: partition"
         @if partitions.len() > 1 { "s" }
@@ -234,7 +234,7 @@ fn status(query: &RecordQuery, page: &Page) -> String {
     )
 }
 
-fn notices(page: &Page) -> Markup {
+fn notices(page: &Page) -> Html {
     let decode_error = page.records.iter().find_map(|record| record.shown.error());
     html! { div.record-notices {
         @if !page.unavailable.is_empty() {
@@ -251,7 +251,7 @@ fn notices(page: &Page) -> Markup {
 }
 
 /// The response to one request of a live tail.
-pub(crate) fn tail(topic: &str, params: &Params, query: &RecordQuery, page: &Page) -> Markup {
+pub(crate) fn tail(topic: &str, params: &Params, query: &RecordQuery, page: &Page) -> Html {
     html! {
         div id="records" data-newer=(page.newer.to_string()) data-remaining=(page.remaining) {
             (notices(page))
@@ -260,7 +260,7 @@ pub(crate) fn tail(topic: &str, params: &Params, query: &RecordQuery, page: &Pag
     }
 }
 
-fn table(topic: &str, params: &Params, columns: &[Column], records: &[ListedRecord]) -> Markup {
+fn table(topic: &str, params: &Params, columns: &[Column], records: &[ListedRecord]) -> Html {
     let mut keys = records
         .iter()
         .filter_map(|log_record| log_record.shown.key.as_ref());
@@ -277,7 +277,7 @@ fn table(topic: &str, params: &Params, columns: &[Column], records: &[ListedReco
     }
 }
 
-fn row(topic: &str, params: &Params, columns: &[Column], record: &ListedRecord) -> Markup {
+fn row(topic: &str, params: &Params, columns: &[Column], record: &ListedRecord) -> Html {
     let ListedRecord { stored, shown } = record;
     let href = permanent_link(topic, params, stored.partition, stored.offset);
     html! {
@@ -298,7 +298,7 @@ fn row(topic: &str, params: &Params, columns: &[Column], record: &ListedRecord) 
     }
 }
 
-fn cell(field: Option<&ShownField>) -> Markup {
+fn cell(field: Option<&ShownField>) -> Html {
     let Some(field) = field else {
         return html! { small { "null" } };
     };

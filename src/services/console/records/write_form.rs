@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use crate::admission::viewer::Viewer;
@@ -58,7 +58,7 @@ pub(crate) fn text<'a>(form: &'a Form, name: &str) -> &'a str {
     form.get(name).map_or("", String::as_str)
 }
 
-pub(crate) fn page(viewer: &Viewer, topic: &str, form: &Form, notice: Notice) -> Markup {
+pub(crate) fn page(viewer: &Viewer, topic: &str, form: &Form, notice: Notice) -> Html {
     let copy = param(form, "copy");
     let select = |name: &str| {
         let chosen = param(form, name);
@@ -109,7 +109,7 @@ pub(crate) fn page(viewer: &Viewer, topic: &str, form: &Form, notice: Notice) ->
 }
 
 /// `files.js` shows these inputs. They have no names, because the script copies the file into the value.
-fn file_picker() -> Markup {
+fn file_picker() -> Html {
     html! { div.file data-max-bytes=(MAX_FILE_BYTES) hidden {
         label { "Load the value from a file" input type="file"; }
         label hidden { "Read as" select { @for (name, label) in FILE_ENCODINGS { option value=(name) { (label) } } } }

@@ -1,7 +1,7 @@
 //! The page frame. Templates escape every interpolated value.
 
 use axum::response::{IntoResponse as _, Response};
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::admission::viewer::Viewer;
 use dohle_pages::response::PageError;
@@ -35,7 +35,7 @@ const SECTIONS: [(Section, &str, &str); 7] = [
 ];
 
 /// Renders a complete page. `title` is also its heading.
-pub(crate) fn page(viewer: &Viewer, here: Section, title: &str, body: Markup) -> Markup {
+pub(crate) fn page(viewer: &Viewer, here: Section, title: &str, body: Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -74,7 +74,7 @@ pub(crate) fn page(viewer: &Viewer, here: Section, title: &str, body: Markup) ->
 pub(crate) fn html_response(
     viewer: &Viewer,
     section: Section,
-    result: Result<Markup, PageError>,
+    result: Result<Html, PageError>,
 ) -> Response {
     match result {
         Ok(page) => page.into_response(),

@@ -3,7 +3,7 @@
 //! Axes and labels are positioned in percent and only the lines are stretched, so text keeps its size at any width. Exact values form a
 //! solid line, lower bounds a dashed line, and unknown values a gap. `plots.js` shows the value under the pointer.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use dohle_pages::components::{bytes, grouped};
@@ -172,7 +172,7 @@ fn percent(value: f64) -> String {
 }
 
 /// Renders a chart. `points` must be sorted by time. The caption shows the time of the last sample, because other values on the page may be newer.
-pub(crate) fn plot(title: &str, unit: Unit, points: &[Point]) -> Markup {
+pub(crate) fn plot(title: &str, unit: Unit, points: &[Point]) -> Html {
     let Some(latest) = points.last() else {
         return html! { figure.plot {
             figcaption { (title) }

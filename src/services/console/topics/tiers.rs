@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::admission::viewer::Viewer;
 use crate::state::ConsoleState;
@@ -55,11 +55,11 @@ pub(crate) async fn add_to_topic(
     Ok(())
 }
 
-pub(crate) fn headings() -> Markup {
+pub(crate) fn headings() -> Html {
     html! { th.number { "Local" } th.number { "Remote" } th.number { "Upload lag" } }
 }
 
-pub(crate) fn cells(usage: Option<Usage>) -> Markup {
+pub(crate) fn cells(usage: Option<Usage>) -> Html {
     let sizes = usage.map_or([None; 3], |usage| {
         [
             usage.local_bytes,

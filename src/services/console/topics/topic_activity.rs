@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use axum::Extension;
 use axum::extract::{Path, State};
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use crate::admission::viewer::Viewer;
@@ -149,11 +149,11 @@ fn rate(unit: Unit, value: Option<f64>) -> String {
     value.map_or_else(|| "–".to_owned(), |value| unit.show(value))
 }
 
-fn row_limit(count: usize) -> Markup {
+fn row_limit(count: usize) -> Html {
     html! { @if count > MAX_ROWS { p.quiet { "Showing " (MAX_ROWS) " of " (grouped(count)) "." } } }
 }
 
-fn template(activity: &Activity) -> Markup {
+fn template(activity: &Activity) -> Html {
     html! { div id="activity" data-refresh {
         (traffic::missing_notice(&activity.missing_brokers))
         @if let Some(figures) = &activity.figures { dl.tiles {

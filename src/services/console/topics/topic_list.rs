@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 
 use crate::actions;
@@ -324,7 +324,7 @@ async fn show(
     html_response(&viewer, Section::Topics, markup)
 }
 
-fn template(viewer: &Viewer, selection: &Selection, listed: &TopicList) -> Markup {
+fn template(viewer: &Viewer, selection: &Selection, listed: &TopicList) -> Html {
     let shows_figures = viewer.may_describe_cluster();
     let order = if selection.is_ascending {
         "asc"
@@ -367,7 +367,7 @@ fn template(viewer: &Viewer, selection: &Selection, listed: &TopicList) -> Marku
     page(viewer, Section::Topics, "Topics", body)
 }
 
-fn heading(selection: &Selection, column: &Column) -> Markup {
+fn heading(selection: &Selection, column: &Column) -> Html {
     let is_sorted = selection.sort.is_some_and(|sort| sort.key == column.key);
     let direction = if selection.is_ascending {
         "ascending"
@@ -378,7 +378,7 @@ fn heading(selection: &Selection, column: &Column) -> Markup {
     html! { th.number aria-sort=[is_sorted.then_some(direction)] { a.sort href=(link) { (column.title) } } }
 }
 
-fn cell(column: &Column, figures: &TopicFigures) -> Markup {
+fn cell(column: &Column, figures: &TopicFigures) -> Html {
     let value = (column.value)(figures);
     let is_quiet = value.is_none_or(|value| value <= 0.0);
     let text = value.map_or_else(|| "–".to_owned(), column.format);
@@ -390,7 +390,7 @@ fn table(
     listed: &TopicList,
     picker: &actions::Picker,
     shows_figures: bool,
-) -> Markup {
+) -> Html {
     let has_tiers = listed.topics.iter().any(|row| row.tiers.is_some());
     html! { div.wide { table class="topic-list" {
         thead { tr {

@@ -1,6 +1,6 @@
 //! The tabs of one topic, and its partitions and options.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::actions;
 use crate::admission::viewer::Viewer;
@@ -34,7 +34,7 @@ const TABS: [(Tab, &str, &str); 5] = [
     (Tab::Produce, "Write a record", "/produce"),
 ];
 
-pub(crate) fn of_topic(viewer: &Viewer, topic: &str, here: Tab, body: Markup) -> Markup {
+pub(crate) fn of_topic(viewer: &Viewer, topic: &str, here: Tab, body: Html) -> Html {
     let body = html! {
         (actions::topic_buttons(viewer, topic))
         nav.tabs aria-label="About this topic" {
@@ -77,7 +77,7 @@ fn size(count: Option<u64>) -> String {
     count.map_or_else(|| "–".to_owned(), |count| bytes(count as f64))
 }
 
-pub(crate) fn partitions(viewer: &Viewer, described: &Topic) -> Markup {
+pub(crate) fn partitions(viewer: &Viewer, described: &Topic) -> Html {
     let all = &described.partitions;
     let behind = all
         .iter()
@@ -128,7 +128,7 @@ pub(crate) fn partitions(viewer: &Viewer, described: &Topic) -> Markup {
     of_topic(viewer, &described.topic, Tab::Partitions, body)
 }
 
-pub(crate) fn options(viewer: &Viewer, topic: &str, options: &[Opt]) -> Markup {
+pub(crate) fn options(viewer: &Viewer, topic: &str, options: &[Opt]) -> Html {
     let body = crate::cluster::configs::tables(
         options,
         "On the command line: dohle configs set topic/NAME OPTION=VALUE",

@@ -7,7 +7,7 @@ use axum::extract::{Path, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::routing::get;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{Tables, admin};
 use dohle_iceberg_logic::status::{self, TableStatus, explain};
@@ -84,7 +84,7 @@ async fn of_topic(
     viewer: &dyn Viewer,
     topic: &str,
     headers: &HeaderMap,
-) -> Result<Markup, PageError> {
+) -> Result<Html, PageError> {
     let mut statuses = find(service, viewer, Some(topic)).await?;
     admin::add_kept_sizes(service, &mut statuses).await;
     admin::add_queries(
@@ -102,7 +102,7 @@ async fn of_topic(
     }
 }
 
-fn state_badge(state: status::State) -> Markup {
+fn state_badge(state: status::State) -> Html {
     let tone = match state {
         status::State::Starting | status::State::Kept | status::State::Dropping => Tone::Plain,
         status::State::Running => Tone::Good,
@@ -112,7 +112,7 @@ fn state_badge(state: status::State) -> Markup {
     badge(tone, state.name())
 }
 
-fn list(statuses: &[TableStatus]) -> Markup {
+fn list(statuses: &[TableStatus]) -> Html {
     let text = |text: Option<String>| text.unwrap_or_else(|| "–".to_owned());
     html! { div id="tables" data-refresh {
         (findings::shown(&explain(statuses)))
@@ -137,7 +137,7 @@ fn list(statuses: &[TableStatus]) -> Markup {
 }
 
 /// The queries are outside the refreshed part, so that a refresh does not clear the user's selection.
-fn details(statuses: &[TableStatus]) -> Markup {
+fn details(statuses: &[TableStatus]) -> Html {
     html! {
         @for status in statuses { @if let Some(query) = &status.query {
             h2 { "Query " (status.table) " with DuckDB" }

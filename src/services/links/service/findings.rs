@@ -49,8 +49,7 @@ impl QueryHandler for StoppedMirrors {
         _: Self,
     ) -> Option<Vec<StoppedMirror>> {
         let may_describe = |kind, name: &str| sender.may(Operation::Describe, kind, name);
-        let image =
-            Some(node.metadata()).filter(|_| may_describe(ResourceType::Cluster, CLUSTER))?;
+        let image = may_describe(ResourceType::Cluster, CLUSTER).then(|| node.metadata())?;
         let links = image.links();
         let topics = links.links().flat_map(|link| links.topics_of(&link.name));
         let stopped = topics

@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
 use futures_util::future::BoxFuture;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::status::{LinkStatus, TopicStatus};
 use crate::{ClusterLinks, authorize_promotion, filter_status};
@@ -84,7 +84,7 @@ impl Actions for ClusterLinks {
         &'a self,
         action: &'a Action,
         form: &'a dyn Form,
-    ) -> BoxFuture<'a, Result<Markup, PageError>> {
+    ) -> BoxFuture<'a, Result<Html, PageError>> {
         Box::pin(async move {
             match *action {
                 CREATE => Ok(create_page(form)),
@@ -138,7 +138,7 @@ fn total_lag(topics: &[&TopicStatus]) -> String {
     or_unknown(topics.iter().map(|topic| topic.lag).sum())
 }
 
-fn link_section(viewer: &dyn Viewer, link: &LinkStatus) -> Markup {
+fn link_section(viewer: &dyn Viewer, link: &LinkStatus) -> Html {
     let mirrors: Vec<&TopicStatus> = link
         .topics
         .iter()
@@ -169,7 +169,7 @@ fn link_section(viewer: &dyn Viewer, link: &LinkStatus) -> Markup {
     }
 }
 
-fn state_badge(state: &str) -> Markup {
+fn state_badge(state: &str) -> Html {
     match state {
         PROMOTED => badge(Tone::Good, "promoted"),
         PROMOTING => badge(Tone::Warn, state),
@@ -177,7 +177,7 @@ fn state_badge(state: &str) -> Markup {
     }
 }
 
-fn topic_table(topics: &[&TopicStatus]) -> Markup {
+fn topic_table(topics: &[&TopicStatus]) -> Html {
     let mut topics = topics.to_vec();
     // Sort topics with problems first, so that they are not among the omitted rows.
     topics.cold_sort_by_key(|topic| topic.stopped.is_none() && topic.troubles.is_empty());
@@ -199,7 +199,7 @@ fn topic_table(topics: &[&TopicStatus]) -> Markup {
     }
 }
 
-fn create_page(form: &dyn Form) -> Markup {
+fn create_page(form: &dyn Form) -> Html {
     let access = [
         ("true", "Copy from the source cluster"),
         ("false", "Do not copy"),
@@ -277,7 +277,7 @@ fn authorized_version(form: &dyn Form, promote: &Promote) -> Result<String, Page
     Ok(version_of(&(&link.bootstrap, topics)))
 }
 
-async fn promotion_page(links: &ClusterLinks, form: &dyn Form) -> Markup {
+async fn promotion_page(links: &ClusterLinks, form: &dyn Form) -> Html {
     let preview = preview_or_error(promotion_preview(links, &PROMOTE, form).await);
     let modes = [
         ("wait", "Wait until all records are copied"),
@@ -294,7 +294,7 @@ async fn promotion_preview(
     links: &ClusterLinks,
     action: &Action,
     form: &dyn Form,
-) -> Result<Markup, PageError> {
+) -> Result<Html, PageError> {
     let promote = promotion_of(action, form);
     let version = authorized_version(form, &promote)?;
     let links = statuses(links, form.viewer()).await?;

@@ -16,7 +16,7 @@ use dohle_net::http_gate::{CONSOLE_READ, CONSOLE_WRITE};
 use dohle_net::http_routes::Routes;
 use dohle_registry_client::{InvalidReference, Reference, StoredSchema, diff, encode, readable};
 use dohle_registry_formats::Format;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use crate::{SchemaRegistry, VersionSummary, View};
@@ -88,7 +88,7 @@ fn subject_of(name: &str) -> String {
 async fn respond(
     registry: &SchemaRegistry,
     viewer: Arc<dyn Viewer>,
-    render: impl FnOnce(&dyn Viewer, &View) -> Result<Markup, PageError> + Send + 'static,
+    render: impl FnOnce(&dyn Viewer, &View) -> Result<Html, PageError> + Send + 'static,
 ) -> Response {
     let node = match viewer.node() {
         Ok(node) => node,
@@ -136,7 +136,7 @@ async fn check(
     respond(&registry, viewer, render).await
 }
 
-fn list(viewer: &dyn Viewer, view: &View, query: &Parameters) -> Markup {
+fn list(viewer: &dyn Viewer, view: &View, query: &Parameters) -> Html {
     let (find, from) = (parameter(query, "find").trim(), parameter(query, "from"));
     let mut subjects = view.subjects();
     subjects.retain(|subject| is_found(&subject.name, find) && subject.name.as_str() >= from);
@@ -204,7 +204,7 @@ fn subject_page(
     view: &View,
     subject: &str,
     query: &Parameters,
-) -> Result<Markup, PageError> {
+) -> Result<Html, PageError> {
     let versions = view.versions(subject);
     let latest = versions
         .iter()
@@ -264,7 +264,7 @@ fn subject_page(
     Ok(viewer.page(SECTION, &visible(subject), body))
 }
 
-fn version_table(versions: &[VersionSummary]) -> Markup {
+fn version_table(versions: &[VersionSummary]) -> Html {
     html! {
         div.wide { table {
             thead { tr { th { "Version" } th.number { "Id" } th { "Format" } th { "GUID" } } }
@@ -282,7 +282,7 @@ fn version_table(versions: &[VersionSummary]) -> Markup {
     }
 }
 
-fn differences(lines: &str) -> Markup {
+fn differences(lines: &str) -> Html {
     html! {
         @if lines.is_empty() { p.quiet { "The texts and references are equal." } } @else {
             pre.diff { @for line in lines.lines() {
@@ -295,7 +295,7 @@ fn differences(lines: &str) -> Markup {
     }
 }
 
-fn check_form(subject: &str, form: &Parameters) -> Markup {
+fn check_form(subject: &str, form: &Parameters) -> Html {
     html! {
         form.schema method="post" action=(path(subject)) {
             label { "Format " select name="format" { @for format in Format::ALL {
@@ -341,7 +341,7 @@ fn submitted(form: &Parameters) -> Result<StoredSchema, InvalidReference> {
     })
 }
 
-fn problem_list(level: &str, problems: &[Problem]) -> Markup {
+fn problem_list(level: &str, problems: &[Problem]) -> Html {
     html! {
         p.problem { "The schema is incompatible under the level " (level) "." }
         ul { @for problem in problems { li {
@@ -377,7 +377,7 @@ fn check_page(
     view: &View,
     subject: &str,
     form: &Parameters,
-) -> Result<Markup, PageError> {
+) -> Result<Html, PageError> {
     let versions = view.versions(subject);
     if versions.is_empty() {
         return Err(PageError::NotFound(format!("subject {subject}")));

@@ -405,7 +405,7 @@ impl Restorer {
                 || image.service_keys::<Coverage>().next().is_some()
                 || image.service_keys::<Purged>().next().is_some();
             if has_work && image.is_first_active_broker(self.node.id) {
-                let all = Some(checked).filter(|_| self.store.is_some());
+                let all = self.store.is_some().then_some(checked);
                 let covered = unrecorded.record(&self.node, all).await;
                 if covered.is_ok() {
                     checked = TimestampMs(now.0 - MAX_SKEW_MS);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::response::Response;
 use axum::routing::get;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::Zones;
 use dohle_net::http_gate::CONSOLE_READ;
@@ -50,7 +50,7 @@ async fn show(Extension(viewer): Extension<Arc<dyn Viewer>>) -> Response {
     viewer.respond(BROKERS, response)
 }
 
-fn body(summary: &Summary) -> Markup {
+fn body(summary: &Summary) -> Html {
     html! { div id="zones" data-refresh {
         @if !summary.notes.is_empty() {
             dl.tiles { (tile("estimated monthly cost", &dollars(summary.dollars_per_month), Tone::Plain, "")) }

@@ -121,8 +121,8 @@ fn run(seed: u64, mutation: Option<Mutation>) -> Result<(), &'static str> {
         let chance = &mut world.chance;
         match chance.below(12) {
             0..=4 => {
-                let record =
-                    Some((chance.below(2), chance.below(2))).filter(|_| chance.permille(800));
+                let record = (chance.below(2), chance.below(2));
+                let record = chance.permille(800).then_some(record);
                 for replica in &mut world.replicas {
                     replica.insert(end(replica), record);
                 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use axum::Extension;
 use axum::routing::get;
 use futures_util::future::BoxFuture;
-use maud::Markup;
+use maud::Html;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -51,7 +51,7 @@ impl Pages for Freezer {
     }
 }
 
-async fn show(Extension(viewer): Extension<Arc<dyn Viewer>>) -> Markup {
+async fn show(Extension(viewer): Extension<Arc<dyn Viewer>>) -> Html {
     viewer.page(SECTION, "Frozen topics", viewer.button(&FREEZE, ""))
 }
 
@@ -64,7 +64,7 @@ impl Actions for Freezer {
         &'a self,
         _: &'a Action,
         form: &'a dyn Form,
-    ) -> BoxFuture<'a, Result<Markup, PageError>> {
+    ) -> BoxFuture<'a, Result<Html, PageError>> {
         Box::pin(ready(Ok(form.post_form(form.input("name", "Topic", "")))))
     }
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::json;
 
 use super::{
@@ -90,7 +90,7 @@ impl Actions for SchemaRegistry {
         &'a self,
         action: &'a Action,
         form: &'a dyn Form,
-    ) -> BoxFuture<'a, Result<Markup, PageError>> {
+    ) -> BoxFuture<'a, Result<Html, PageError>> {
         Box::pin(page(self, action, form))
     }
 
@@ -239,7 +239,7 @@ fn request(
     Ok((request, format!("{method} {target}")))
 }
 
-fn registration_inputs(form: &dyn Form, subject: &Subject) -> Markup {
+fn registration_inputs(form: &dyn Form, subject: &Subject) -> Html {
     let latest = subject
         .latest()
         .map(|version| stored(&subject.name, version))
@@ -266,7 +266,7 @@ async fn page(
     registry: &SchemaRegistry,
     action: &Action,
     form: &dyn Form,
-) -> Result<Markup, PageError> {
+) -> Result<Html, PageError> {
     let subject = Subject::load(registry, action, form).await?;
     let inputs = match *action {
         REGISTER => registration_inputs(form, &subject),
@@ -292,7 +292,7 @@ async fn preview(
     action: &Action,
     form: &dyn Form,
     subject: Subject,
-) -> Result<Markup, PageError> {
+) -> Result<Html, PageError> {
     form.authorize_name()?;
     let (viewer, (request, _)) = (form.viewer(), request(action, form.fields(), &subject)?);
     let (pin, level, values) = (subject.pin(), subject.level(), form.fields().values.clone());
@@ -301,7 +301,7 @@ async fn preview(
         .await;
     let content = match (action, outcome) {
         (&REGISTER, Err(error)) if error.status() == 409 => {
-            let explain = move || -> Result<Markup, PageError> {
+            let explain = move || -> Result<Html, PageError> {
                 let problems = find_problems(&subject.view, &subject.name, &values)
                     .map_err(|error| PageError::BadRequest(error.to_string()))?;
                 Ok(problem_list(level, &problems))
@@ -317,7 +317,7 @@ async fn preview(
             )));
         }
         (&REGISTER, Ok(true)) => {
-            let describe = move || -> Result<Markup, PageError> {
+            let describe = move || -> Result<Html, PageError> {
                 let new =
                     submitted(&values).map_err(|error| PageError::BadRequest(error.to_string()))?;
                 Ok(html! { @if let Some(latest) = subject.latest() {
@@ -337,7 +337,7 @@ async fn preview(
     Ok(form.confirmation(&[(VERSION, &pin)], content))
 }
 
-fn deletion(form: &dyn Form, subject: &Subject) -> Result<Markup, PageError> {
+fn deletion(form: &dyn Form, subject: &Subject) -> Result<Html, PageError> {
     let number = form.fields().number::<i32>("number", "version")?;
     let is_selected = |version: &&VersionSummary| {
         version.deleted == is_permanent(form.fields())

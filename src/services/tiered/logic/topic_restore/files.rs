@@ -160,7 +160,7 @@ pub fn choose<'a>(survey: &'a Survey, deleted: Option<&KeptPartition>) -> Option
     let leader = deleted.and_then(|deleted| deleted.in_sync.first());
     let (broker, log) = *candidates.iter().max_by_key(|(broker, log)| {
         let (epoch, end) = log.position();
-        let epoch = Some(epoch).filter(|_| Some(end) > end_of_empty);
+        let epoch = (Some(end) > end_of_empty).then_some(epoch);
         (epoch, end, leader == Some(broker))
     })?;
     let brokers = |is_equal: bool| {

@@ -230,8 +230,8 @@ impl Backup {
     ) -> Result<(), ApiError> {
         let saved_end = |key: &TierKey| match unsaved.lost.contains(key) {
             true => Some(Offset(i64::MAX)),
-            false => Some(round.led.get(key)?.view.as_ref()?.bounds.end)
-                .filter(|_| !outcome.failures.contains_key(key)),
+            false if outcome.failures.contains_key(key) => None,
+            false => Some(round.led.get(key)?.view.as_ref()?.bounds.end),
         };
         for (key, before) in &unsaved.trims {
             let Some(end) = saved_end(key) else { continue };

@@ -143,7 +143,7 @@ impl Restorer {
     ) -> StartingPoint {
         let (image, source) = (self.node.metadata(), &restore.source);
         let cluster = cluster_directory(&image);
-        let own = Some(&image).filter(|_| source.cluster == cluster);
+        let own = (source.cluster == cluster).then_some(&image);
         for (index, history) in (0..).map(PartitionId).zip(&mut *partitions) {
             if let Some(image) = own {
                 let key = (source.id, index);

@@ -7,7 +7,7 @@ use axum::extract::{Query, State};
 use axum::response::Response;
 use axum::routing::get;
 use futures_util::future::BoxFuture;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::Restores;
 use super::api::{self, Preview, Refusal, Reply, Request, Restorable, Status, Wanted};
@@ -165,7 +165,7 @@ fn time(ms: Option<i64>) -> String {
     ms.map_or_else(|| "–".to_owned(), show)
 }
 
-fn status_table(viewer: &dyn Viewer, statuses: &[Status]) -> Markup {
+fn status_table(viewer: &dyn Viewer, statuses: &[Status]) -> Html {
     html! { div.wide.scroll { table {
         thead { tr { th { "Topic" } th { "From" } th { "State" } th { "Since" } th { "Notes" } th {} } }
         tbody { @for status in statuses.iter().rev() { tr {
@@ -181,7 +181,7 @@ fn status_table(viewer: &dyn Viewer, statuses: &[Status]) -> Markup {
     } } }
 }
 
-fn topic_table(viewer: &dyn Viewer, topics: &[Restorable], cluster: &str) -> Markup {
+fn topic_table(viewer: &dyn Viewer, topics: &[Restorable], cluster: &str) -> Html {
     if topics.is_empty() {
         return empty(
             "The backup has no topics.",
@@ -255,7 +255,7 @@ impl TieredStorage {
         Ok((wanted, *preview, version))
     }
 
-    async fn restore_page(&self, form: &dyn Form) -> Markup {
+    async fn restore_page(&self, form: &dyn Form) -> Html {
         let existing = [
             ("keep", "Do not restore"),
             ("replace", "Replace it, unless records would be lost"),
@@ -338,7 +338,7 @@ impl Actions for TieredStorage {
         &'a self,
         action: &'a Action,
         form: &'a dyn Form,
-    ) -> BoxFuture<'a, Result<Markup, PageError>> {
+    ) -> BoxFuture<'a, Result<Html, PageError>> {
         Box::pin(async move {
             Ok(match *action {
                 RESTORE => self.restore_page(form).await,

@@ -192,5 +192,5 @@ fn a_log_without_records_is_kept_and_adopted_after_a_restart() {
     let mut log = adopted.unwrap().log;
     append(&mut log, &batch(0, 1, 50));
     flush(&mut log);
-    assert_eq!(all_batches(&mut log, 0).len(), 1);
+    assert_eq!(all_batches(&log, 0).len(), 1);
 }
