@@ -8,6 +8,7 @@ import sys
 import time
 from argparse import ArgumentParser, Namespace
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from brokers import Dohle, let_the_disk_rest, sweep
@@ -56,9 +57,9 @@ def churn(client: Client, times: Times, names: list[str]) -> None:
     """Each topic has three partitions, of which one gets a record."""
     record = batch(1)
     for topic in names:
-        timed(times, "create", lambda: create(client, topic, 3))
+        timed(times, "create", partial(create, client, topic, 3))
         write(client, topic, 1, record)
-        timed(times, "delete", lambda: client.succeed(20, 0, array([string(topic)]) + TIMEOUT, -2))
+        timed(times, "delete", partial(client.succeed, 20, 0, array([string(topic)]) + TIMEOUT, -2))
 
 
 def many_topics(client: Client, times: Times, plan: Namespace) -> None:
@@ -103,7 +104,8 @@ def disk_use(directory: Path) -> tuple[int, float]:
 def measure(plan: Namespace, workload: str, period: str) -> None:
     let_the_disk_rest()
     with Dohle([*OPTIONS, f"log.deletion.grace.ms={PERIODS[period]}"], plan.broker.resolve()) as broker:
-        client, times, began = Client(broker.port), {}, time.monotonic()
+        times: Times = {}
+        client, began = Client(broker.port), time.monotonic()
         WORKLOADS[workload](client, times, plan)
         elapsed_s, cpu_s = time.monotonic() - began, broker.cpu_s()
         client.close()

@@ -10,14 +10,13 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from brokers import sweep
 from fetch import WORK, Failed
 from report import machine
 from results import Figures, Recorded, Results, cell, markdown
 
-T = TypeVar("T")
 # The machine, the versions and the options of a run.
 Head = dict[str, Any]
 
@@ -56,7 +55,7 @@ class Benchmark:
     sweeps: bool = True
 
 
-def alternating(sides: Sequence[T], number: int) -> Sequence[T]:
+def alternating[T](sides: Sequence[T], number: int) -> Sequence[T]:
     return sides[::-1] if number % 2 else sides
 
 

@@ -108,7 +108,7 @@ class Cluster:
         check(f"dohle {' '.join(arguments)} succeeds: {done.stderr.decode()}", done.returncode == 0)
         return done.stdout.decode()
 
-    def start_client(self, *arguments: str, client_id: str) -> "subprocess.Popen[bytes]":
+    def start_client(self, *arguments: str, client_id: str) -> subprocess.Popen[bytes]:
         """Runs a command until the test ends."""
         command = self.command(arguments, "admin", client_id)
         self.clients.append(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))

@@ -65,7 +65,7 @@ class Run:
         self.ends: dict[tuple[str, int], int] = {}
         self.broker = self.start_broker()
 
-    def spawn(self, name: str, command: list[Any], stop: int = signal.SIGKILL, user: str | None = None) -> "subprocess.Popen[bytes]":
+    def spawn(self, name: str, command: list[Any], stop: int = signal.SIGKILL, user: str | None = None) -> subprocess.Popen[bytes]:
         with (self.directory / f"{name}.log").open("a") as log:
             process = subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log, user=user)
         self.cleanup.callback(process.wait)
@@ -81,7 +81,7 @@ class Run:
         with build_opener(ProxyHandler({})).open(f"http://{self.http_address}{path}", timeout=TIMEOUT_SECONDS) as response:
             return json.load(response)
 
-    def start_broker(self) -> "subprocess.Popen[bytes]":
+    def start_broker(self) -> subprocess.Popen[bytes]:
         config = {"listeners": f"PLAINTEXT://{self.address}", "http.listen": self.http_address, "log.dirs": self.directory / "data"}
         broker = self.spawn("broker", [self.options.binary.resolve(), self.properties("broker", config)])
         wait("the broker", lambda: self.get("/tables") is not None)

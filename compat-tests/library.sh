@@ -31,7 +31,7 @@ sed 's/dohle::/dohle_embedded::/' src/lib.rs >"$work/embedded-user/src/lib.rs"
 
 # In the workspace, these tests are compiled with the feature `test-hooks`, which users do not have.
 mkdir tests
-cp -r "$dohle/tests/library" tests/
+cp -R "$dohle/tests/library" tests/
 
 # Each project has another provider of rustls, and relies on its being the only one.
 for choice in embedded-user:ring library-user:aws_lc_rs; do

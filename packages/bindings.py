@@ -71,7 +71,7 @@ def macos_version(binary: bytes) -> int:
     return MIN_MACOS
 
 
-def platform_of(binary: bytes) -> "Platform | None":
+def platform_of(binary: bytes) -> Platform | None:
     if binary.startswith(ELF) and binary[18:20] in ELF_ARCHITECTURES:
         machine, cpu = ELF_ARCHITECTURES[binary[18:20]]
         # A dynamically linked binary may need the libraries of the machine that built it.

@@ -82,7 +82,7 @@ def _unused_marker_reason(item: pytest.Item) -> str | None:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     report = (yield).get_result()
     if report.when == "call" and not report.skipped and (reason := _unused_marker_reason(item)):
         file, line, _ = item.reportinfo()

@@ -55,7 +55,7 @@ def shape(series: str) -> str:
 class Cluster:
     """Node N has `ports[3 * (N - 1):]` for clients, the quorum and HTTP."""
 
-    def __init__(self, home: Path, ports: list[int], command: Callable[["Cluster", int], list[str]]) -> None:
+    def __init__(self, home: Path, ports: list[int], command: Callable[[Cluster, int], list[str]]) -> None:
         self.home, self.ports, self.command = home, ports, command
         self.running: dict[int, subprocess.Popen[bytes]] = {}
 
