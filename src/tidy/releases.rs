@@ -20,7 +20,8 @@ const PHRASES: [&str; 9] = [
 const EDGE_MODULES: [&str; 2] = ["migrate", "previous_release"];
 
 /// These files give data the form or the name that release 0.6 expects. The next metadata and storage formats empty this list.
-const DISGUISES: [&str; 15] = [
+const DISGUISES: [&str; 17] = [
+    "common/base/kept_log.rs",
     "metadata/controller/records/services.rs",
     "metadata/driver/zab_link/handshake.rs",
     "metadata/zab/extension.rs",
@@ -35,6 +36,7 @@ const DISGUISES: [&str; 15] = [
     "server/broker/option_drift/mixed_releases.rs",
     "server/broker/option_drift/node_options.rs",
     "server/broker/option_drift/omissions.rs",
+    "services/tiered/service/kept/requests.rs",
     "services/tiered/service/topic_restore/brokers.rs",
 ];
 
