@@ -63,7 +63,7 @@ build() {
     (cd "$SOURCE" && env -u DOHLE_COMMIT CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false cargo test --locked --workspace --no-run \
         --test broker --test compat --target-dir "$WORK/target" --message-format json-render-diagnostics) >"$LOGS/build.json"
     for target in broker compat; do
-        executable[$target]=$(sed -n "s|.*\"executable\":\"\([^\"]*/deps/$target-[0-9a-f]*\)\".*|\1|p" "$LOGS/build.json")
+        executable[$target]=$(sed -n "s|.*\"executable\":\"\([^\"]*/$target-[0-9a-f]*\)\".*|\1|p" "$LOGS/build.json")
         [[ -x ${executable[$target]} ]] || die "$revision has no test target $target"
     done
     ln --force "$TESTED" "$WORK/own"

@@ -10,14 +10,14 @@ pub fn client_source(name: &str) -> PathBuf {
         .join(name)
 }
 
-/// The current Cargo profile's directory. It contains the binaries, and test executables are in its `deps`.
+/// The current Cargo profile's directory. It contains the binaries, and test executables are below its `build`.
 pub fn profile_dir() -> PathBuf {
     let exe = std::env::current_exe().unwrap_or_default();
-    let dir = exe.parent().unwrap_or(Path::new("target/debug"));
-    match dir.parent() {
-        Some(profile) if dir.ends_with("deps") => profile.to_path_buf(),
-        _ => dir.to_path_buf(),
-    }
+    // A test executable is `build/PACKAGE/HASH/out/NAME`.
+    let build = exe.ancestors().nth(4).filter(|dir| dir.ends_with("build"));
+    let is_test = exe.parent().is_some_and(|dir| dir.ends_with("out"));
+    let entry = build.filter(|_| is_test).unwrap_or(&exe);
+    entry.parent().unwrap_or(Path::new("target/debug")).into()
 }
 
 /// `target/compat`, which holds the suite's downloads, builds and test data.

@@ -152,7 +152,7 @@ fn causes() -> Result<()> {
     ensure!(overview.contains(leaderless), "{overview}");
     cluster.tell(&["restart", "3"])?;
     asker.hears("", "topic alone has only one replica")?;
-    asker.types("topics delete alone --yes")?;
+    asker.types("topics delete alone")?;
     asker.hears("", WELL)?;
     slow_replica(&cluster, &asker)?;
     retention(&asker)?;

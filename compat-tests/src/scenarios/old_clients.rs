@@ -223,30 +223,31 @@ fn end_offsets_include_acknowledged_records() -> Result<()> {
         listed["topics"][0]["partitions"][0]["offset"] == 1,
         "{listed}"
     );
-    let deleted = after_append(
-        "DeleteRecords",
-        0,
-        json!({"timeout_ms": 30_000, "topics": topics(json!({"offset": 2}))}),
-    )?;
-    ensure!(
-        deleted["topics"][0]["partitions"][0]["low_watermark"] == 2,
-        "{deleted}"
-    );
     // The second fetch is at the end of the log, so the partition is idle in the third, which does not name it.
     let from = |offset: i64| json!([{"topic": "t", "partitions": [{"fetch_offset": offset, "partition_max_bytes": 1000}]}]);
     let mut session = json!(0);
-    for (epoch, topics) in [from(2), from(4), json!([])].into_iter().enumerate() {
+    for (epoch, topics) in [from(1), from(3), json!([])].into_iter().enumerate() {
         let fetched = after_append(
             "Fetch",
             11,
             json!({"session_id": session, "session_epoch": epoch, "topics": topics}),
         )?;
         ensure!(
-            fetched["responses"][0]["partitions"][0]["high_watermark"] == 3 + epoch,
+            fetched["responses"][0]["partitions"][0]["high_watermark"] == 2 + epoch,
             "{fetched}"
         );
         session = fetched["session_id"].clone();
     }
+    // This comes last, because a session omits a partition while its trimmed records are being set aside.
+    let deleted = after_append(
+        "DeleteRecords",
+        0,
+        json!({"timeout_ms": 30_000, "topics": topics(json!({"offset": 5}))}),
+    )?;
+    ensure!(
+        deleted["topics"][0]["partitions"][0]["low_watermark"] == 5,
+        "{deleted}"
+    );
     Ok(())
 }
 

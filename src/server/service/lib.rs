@@ -67,7 +67,7 @@ pub struct Context {
 
 impl Context {
     /// Runs `work`, which never returns, until the shutdown. The result waits until the task has released the node.
-    pub fn spawn(
+    pub fn run_until_shutdown(
         &self,
         task: &'static str,
         work: impl Future<Output = ()> + Send + 'static,

@@ -93,7 +93,7 @@ impl Service for SchemaRegistry {
 
     fn start(&self, context: &Context) -> std::io::Result<Stop> {
         let follow = issued_ids::follow(Arc::clone(&self.0), Arc::clone(&context.node));
-        Ok(context.spawn("schema-ids", follow))
+        Ok(context.run_until_shutdown("schema-ids", follow))
     }
 
     fn collect(&self, _: &Node, samples: &mut Samples) {

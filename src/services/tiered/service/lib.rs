@@ -167,7 +167,7 @@ impl Service for TieredStorage {
         let mut supervisor = Supervisor::new(context, &self.wakeup, &self.statuses);
         let tasks = context.node.supervisor();
         let retention = kept::retention::run(Arc::clone(&context.node));
-        let stop = context.spawn("retention-changes", retention);
+        let stop = context.run_until_shutdown("retention-changes", retention);
         let Some(bucket) = bucket else {
             tokio::spawn(tasks.until_shutdown("tiered-storage", supervisor.run()));
             ownership.start_without_tiers(context);
