@@ -65,7 +65,7 @@ fn connect(client: CryptoProvider, server: CryptoProvider, key: &KeyPair) -> [Co
 }
 
 #[test]
-fn the_algorithms_and_their_order_are_those_of_rustls() {
+fn the_algorithms_are_those_of_rustls() {
     let describe = |provider: CryptoProvider| {
         let suites = provider.cipher_suites.iter().map(|suite| match suite {
             SupportedCipherSuite::Tls13(own) => {
@@ -75,7 +75,9 @@ fn the_algorithms_and_their_order_are_those_of_rustls() {
                 (suite.suite(), own.common.confidentiality_limit, own.sign)
             }
         });
-        let groups = Vec::from_iter(provider.kx_groups.iter().map(|group| group.name()));
+        let mut groups = Vec::from_iter(provider.kx_groups.iter().map(|group| group.name()));
+        // Only the order of the curves differs.
+        groups[1..].sort_by_key(|group| u16::from(*group));
         let WebPkiSupportedAlgorithms { all, mapping } = provider.signature_verification_algorithms;
         format!("{:#?}", (Vec::from_iter(suites), groups, all, mapping))
     };

@@ -142,17 +142,17 @@ fn key_exchange_is_post_quantum_unless_one_side_lacks_it() {
     let current = || crate::options::provider(&config).unwrap();
     let only = |groups: &[NamedGroup]| {
         let mut provider = default_provider();
-        provider
-            .kx_groups
-            .retain(|group| groups.contains(&group.name()));
+        let all = provider.kx_groups.clone();
+        let find = |name: &NamedGroup| *all.iter().find(|group| group.name() == *name).unwrap();
+        provider.kx_groups = groups.iter().map(find).collect();
         provider
     };
-    let release_0_2 = || only(&[X25519, secp256r1, secp384r1]);
+    let classical = || only(&[X25519, secp256r1, secp384r1]);
     let (tls12, tls13) = (&rustls::version::TLS12, &rustls::version::TLS13);
     for (version, client, server, expected) in [
         (tls13, current(), current(), X25519MLKEM768),
-        (tls13, release_0_2(), current(), X25519),
-        (tls13, current(), release_0_2(), X25519),
+        (tls13, classical(), current(), X25519),
+        (tls13, current(), classical(), X25519),
         (tls13, only(&[secp256r1]), current(), secp256r1),
         (tls13, only(&[secp384r1]), current(), secp384r1),
         (tls12, current(), current(), X25519),
