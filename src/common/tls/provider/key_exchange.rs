@@ -6,7 +6,7 @@ use aws_lc_rs::rand::SystemRandom;
 use rustls::crypto::{ActiveKeyExchange, CompletedKeyExchange, SharedSecret, SupportedKxGroup};
 use rustls::{Error, NamedGroup, PeerMisbehaved, ProtocolVersion};
 
-/// In order of preference. X25519 precedes the other curves, because its share is part of the hybrid one, so a fallback to it needs no round trip.
+/// In the order of a client's preference. A server of rustls has its own. X25519 precedes the other curves, because its share is part of the hybrid one, so a fallback to it needs no round trip.
 pub(super) static GROUPS: [&dyn SupportedKxGroup; 4] = [
     &Hybrid,
     &X25519,

@@ -147,7 +147,7 @@ fn key_exchange_is_post_quantum_unless_one_side_lacks_it() {
         provider.kx_groups = groups.iter().map(find).collect();
         provider
     };
-    let classical = || only(&[X25519, secp256r1, secp384r1]);
+    let classical = || only(&[X25519, secp256r1]);
     let (tls12, tls13) = (&rustls::version::TLS12, &rustls::version::TLS13);
     for (version, client, server, expected) in [
         (tls13, current(), current(), X25519MLKEM768),
@@ -155,7 +155,7 @@ fn key_exchange_is_post_quantum_unless_one_side_lacks_it() {
         (tls13, current(), classical(), X25519),
         (tls13, only(&[secp256r1]), current(), secp256r1),
         (tls13, only(&[secp384r1]), current(), secp384r1),
-        (tls12, current(), current(), X25519),
+        (tls12, current(), current(), secp384r1),
     ] {
         let client = handshake(&keys, version, client, server).unwrap();
         let group = client.negotiated_key_exchange_group().unwrap();
@@ -163,6 +163,13 @@ fn key_exchange_is_post_quantum_unless_one_side_lacks_it() {
         // The fallback costs no additional round trip.
         assert_eq!(client.handshake_kind(), Some(HandshakeKind::Full));
     }
+    // rustls ranks P-384 above the smaller curves, and asks the client for a share of it.
+    let client = only(&[X25519, secp256r1, secp384r1]);
+    let client = handshake(&keys, tls13, client, current()).unwrap();
+    let group = client.negotiated_key_exchange_group().unwrap();
+    assert_eq!(group.name(), secp384r1);
+    let retried = Some(HandshakeKind::FullWithHelloRetryRequest);
+    assert_eq!(client.handshake_kind(), retried);
 }
 
 /// The digest of the certificate that a client with these suites receives. An empty list means all suites.
