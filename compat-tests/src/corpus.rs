@@ -131,12 +131,11 @@ fn partition_of(key: &[u8]) -> usize {
 fn murmur2(data: &[u8]) -> u32 {
     const M: u32 = 0x5bd1_e995;
     let mut hash = 0x9747_b28c_u32 ^ data.len() as u32;
-    let mut words = data.chunks_exact(4);
-    for word in &mut words {
-        let k = u32::from_le_bytes([word[0], word[1], word[2], word[3]]).wrapping_mul(M);
+    let (words, rest) = data.as_chunks();
+    for &word in words {
+        let k = u32::from_le_bytes(word).wrapping_mul(M);
         hash = hash.wrapping_mul(M) ^ (k ^ (k >> 24)).wrapping_mul(M);
     }
-    let rest = words.remainder();
     for (index, &byte) in rest.iter().enumerate() {
         hash ^= u32::from(byte) << (8 * index);
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use dohle_testkit::process::{self, Process, log_tail};
 use dohle_testkit::{http, ports, wait};
 use rustix::process::{Pid, Signal, kill_process};
@@ -133,6 +133,27 @@ impl Cluster {
     /// Starts the nodes with another release's binary. A node that is restarted later runs the current release.
     pub fn start_of(program: &Path, nodes: u16, set: &[&str]) -> Result<Self> {
         Self::start_layout(program, nodes, 0, set)
+    }
+
+    /// Starts a cluster of an older release, and upgrades every node without finishing the upgrade.
+    pub fn upgraded(older: &Path, nodes: u16, set: &[&str]) -> Result<Self> {
+        let cluster = Self::start_of(older, nodes, set)?;
+        cluster.restart_all()?;
+        cluster.wait_until_whole()?;
+        Ok(cluster)
+    }
+
+    /// Restarts a node with another release's binary.
+    pub fn restart_with(&self, program: &Path, node: u16) -> Result<()> {
+        let mut command = Command::new(program);
+        command.args(["cluster", "restart", &node.to_string(), "--dir"]);
+        process::run(command.arg(&self.dir)).with_context(|| self.log_tail(node))?;
+        let running = fs::read_link(format!("/proc/{}/exe", self.pid(node)?.as_raw_nonzero()))?;
+        ensure!(
+            running == program.canonicalize()?,
+            "node {node} runs {running:?}"
+        );
+        Ok(())
     }
 
     fn start_layout(program: &Path, brokers: u16, controllers: u16, set: &[&str]) -> Result<Self> {

@@ -107,6 +107,7 @@ pub fn fetch_request(theirs: FetchRequest, version: i16) -> fetch::FetchRequest 
                     max_bytes: partition.partition_max_bytes,
                     replica_directory_id: partition.replica_directory_id,
                     high_watermark: Offset(partition.high_watermark),
+                    alert: None,
                 })
                 .collect(),
         }

@@ -19,20 +19,10 @@ const PHRASES: [&str; 9] = [
 /// The names of the files and folders that convert stored data, or that translate for the previous release.
 const EDGE_MODULES: [&str; 2] = ["migrate", "previous_release"];
 
-/// These files give data the form or the name that release 0.6 expects. The next metadata and storage formats empty this list.
-const DISGUISES: [&str; 17] = [
+/// These files still write a field that release 0.6 requires.
+const REQUIRED_FIELDS: [&str; 7] = [
     "common/base/kept_log.rs",
-    "metadata/controller/records/services.rs",
-    "metadata/driver/zab_link/handshake.rs",
-    "metadata/zab/extension.rs",
-    "metadata/zab_log/epoch_files.rs",
     "partitions/driver/isr_sender.rs",
-    "partitions/log/directory/replica_store/kept.rs",
-    "partitions/log/partition/sync_stamp.rs",
-    "partitions/log/producers/earlier_batches.rs",
-    "partitions/log/producers/expiry_marker.rs",
-    "partitions/log/startup/resume_point.rs",
-    "partitions/logic/repair.rs",
     "server/broker/option_drift/mixed_releases.rs",
     "server/broker/option_drift/node_options.rs",
     "server/broker/option_drift/omissions.rs",
@@ -43,7 +33,9 @@ const DISGUISES: [&str; 17] = [
 fn is_exempt(source: &Source) -> bool {
     let mut names = source.path.iter().map(|name| name.to_string_lossy());
     names.any(|name| EDGE_MODULES.iter().any(|edge| name.starts_with(edge)))
-        || DISGUISES.iter().any(|path| source.path == Path::new(path))
+        || REQUIRED_FIELDS
+            .iter()
+            .any(|path| source.path == Path::new(path))
         || source.is_test()
         || source.path.starts_with("testing")
         || source.module() == "tidy"

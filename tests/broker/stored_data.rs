@@ -44,6 +44,11 @@ fn format_4_opens() -> Result<()> {
     opens(4)
 }
 
+#[test]
+fn format_5_opens() -> Result<()> {
+    opens(5)
+}
+
 fn opens(format: u8) -> Result<()> {
     let mut node = Node {
         broker: BrokerProcess::stopped(),
@@ -62,6 +67,18 @@ fn opens(format: u8) -> Result<()> {
     assert!(node.broker.stop(), "{}", node.broker.log());
     node.restart();
     node.check(true)?;
+
+    let is_upgrading = format < 5;
+    let data = node.broker.dir.path().join("data");
+    let has_file = |name: &str| data.join("plain-0").join(name).exists();
+    assert_eq!(has_file("segments.manifest.tmp"), is_upgrading);
+    assert_eq!(has_file("segments.manifest"), !is_upgrading);
+    assert!(node.run("upgrade finish", "").is_err(), "it needs --yes");
+    node.run("upgrade finish --yes", "")?;
+    node.restart();
+    node.check(true)?;
+    assert!(has_file("segments.manifest") && !has_file("segments.manifest.tmp"));
+    assert!(std::fs::read_to_string(data.join("zab/acceptedEpoch"))?.contains(" crc32c="));
 
     if format >= 4 {
         node.run("topics restore deleted", "")?;

@@ -553,7 +553,7 @@ fn skip_markers() -> Result<()> {
 
 /// An older release opens and modifies the current release's files. The current release then opens them again and finds no damage.
 fn rollback(older: &Path) -> Result<()> {
-    let cluster = Cluster::start(1, &[])?;
+    let cluster = Cluster::upgraded(older, 1, &[])?;
     let (address, mut values) = (cluster.address(1), fill(&cluster, "t", &[1])?);
     for (round, signal) in [Signal::TERM, Signal::KILL].into_iter().enumerate() {
         stop(&cluster, 1, signal)?;

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::disk::storage::RealStorage;
 use dohle_controller::records::Record;
 use dohle_controller::snapshot::{decode_records, encode_records};
@@ -182,7 +183,7 @@ fn remove_marks(data: &Path) -> Result<Vec<u64>> {
             }
         }
         let mut payload = Vec::new();
-        encode_records(&records, &mut payload);
+        encode_records(&records, ClusterFormat::Current, &mut payload);
         proposal.payload = payload.into();
     }
     fs::remove_dir_all(&dir)?;

@@ -1,7 +1,6 @@
 //! Quorum acknowledgments, and followers that are cut off. No replica leaves the ISR by a timeout, so a write that waits for one fails its test.
 
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use dohle_testkit::{requests, wait};
@@ -151,29 +150,14 @@ fn cut_off_follower() -> Result<()> {
 }
 
 fn rollback(older: &Path) -> Result<()> {
-    let cluster = Cluster::start(3, &OPTIONS[..2])?;
+    let cluster = Cluster::upgraded(older, 3, &OPTIONS[..2])?;
     let (first, written) = (cluster.address(1), values("v", 10));
     create(&first, "t", &[1, 2, 3], &[("quorum.acks", "true")])?;
     wait_for_metric(&cluster, 1, "dohle_quorum_partitions 1")?;
     write(&first, "t", -1, &written)?;
     for node in 1..=3 {
-        let mut restart = Command::new(older);
-        restart.args(["cluster", "restart", &node.to_string(), "--dir"]);
-        let output = restart
-            .arg(cluster.node_dir(node).parent().context("no directory")?)
-            .output()?;
-        ensure!(
-            output.status.success(),
-            "{output:?}\n{}",
-            cluster.log_tail(node)
-        );
+        cluster.restart_with(older, node)?;
         cluster.wait_until_whole()?;
-        let program =
-            std::fs::read_link(format!("/proc/{}/exe", cluster.pid(node)?.as_raw_nonzero()))?;
-        ensure!(
-            program == older.canonicalize()?,
-            "node {node} runs {program:?}"
-        );
         shown(&cluster.address(node), "t", |t| t.in_sync == 3)?;
     }
     let leader = shown(&first, "t", |t| t.leader.is_some())?

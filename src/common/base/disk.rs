@@ -20,6 +20,7 @@ pub mod log_dir;
 pub mod log_dir_storage;
 pub mod memory;
 pub mod open_files;
+pub mod previous_release;
 pub mod private;
 pub mod short_lock;
 pub mod space_claim;

@@ -1,6 +1,7 @@
 //! The foundation of all other crates: identifiers, error codes, options, logging, metrics and file access.
 
 pub mod backoff;
+pub mod cluster_format;
 pub mod cold;
 pub mod collections;
 pub mod config;

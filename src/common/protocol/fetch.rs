@@ -11,6 +11,7 @@ use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
 use crate::durable_offsets;
+use crate::follower_alert::{self, FollowerAlert};
 use crate::guard::{self, GuardError};
 use crate::messages::wire;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
@@ -65,6 +66,7 @@ pub struct FetchPartition {
     pub replica_directory_id: Uuid,
     /// The follower's high watermark. -1 means unknown, and `i64::MAX` means that the follower does not report it.
     pub high_watermark: Offset,
+    pub alert: Option<FollowerAlert>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -184,13 +186,18 @@ fn partition(input: &mut Bytes, version: i16) -> Result<FetchPartition> {
         max_bytes: wire::int32(input)?,
         replica_directory_id: Uuid::nil(),
         high_watermark: Offset(i64::MAX),
+        alert: None,
     };
+    follower_alert::previous_release::read_alert(&mut partition);
     if since(12) {
         for _ in 0..wire::varint(input)? {
             let (tag, mut value) = wire::tagged(input)?;
             match tag {
                 0 if since(17) => partition.replica_directory_id = wire::uuid(&mut value)?,
                 1 if since(18) => partition.high_watermark = Offset(wire::int64(&mut value)?),
+                follower_alert::TAG => {
+                    partition.alert = FollowerAlert::from_code(wire::int8(&mut value)?.into());
+                }
                 _ => continue,
             }
             wire::finished(&value)?;

@@ -14,6 +14,7 @@ pub mod durable_offsets;
 pub mod end_txn_marker;
 pub mod fetch;
 mod fetch_response;
+pub mod follower_alert;
 pub mod frame;
 #[cfg(any(test, fuzzing, feature = "test-hooks"))]
 pub mod fuzz;

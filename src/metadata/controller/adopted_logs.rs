@@ -8,7 +8,7 @@ use minicbor::{Decode, Encode};
 
 use crate::image::MetadataImage;
 use crate::records::Record;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use dohle_base::types::{Offset, PartitionId, ProducerId, TopicId};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -27,8 +27,6 @@ impl ServiceRecord for AdoptedLogs {
     const NAME: &'static str = "adopted.logs";
     type Key = TopicId;
 }
-
-impl OpaqueRecord for AdoptedLogs {}
 
 impl AdoptedLogs {
     pub fn of(image: &MetadataImage, topic: TopicId) -> Option<Self> {

@@ -55,12 +55,16 @@ pub fn register(
         process_key: command.process_key.clone(),
         ensemble_certificate: command.ensemble_certificate.clone(),
         lease_ms: command.lease_ms,
+        disk_health: same.map(|same| same.disk_health.clone()),
     };
     if let Some(same) = same {
         record.epoch = Some(same.epoch);
         // A failed directory stays offline until the process restarts.
         let online = |directory: &DirectoryId| same.directories.contains(directory);
         record.directories.retain(online);
+        if let Some(reports) = &mut record.disk_health {
+            reports.retain(|(directory, _)| record.directories.contains(directory));
+        }
         let cordoned = record.cordoned_directories.take();
         record.cordoned_directories = cordoned.or_else(|| Some(same.cordoned_directories.clone()));
         record.fenced = same.fenced;
@@ -179,6 +183,12 @@ pub fn change(
     // If the last directory has failed, the process exits. Keep the list of directories in that case, because it shows whether the next process has the same
     // disk.
     let remains = !failed.is_empty() && !online.is_empty();
+    let cordoned = command.cordoned_directories.as_ref();
+    let cordoned = cordoned.unwrap_or(&broker.cordoned_directories);
+    let reports = command.disk_health.as_ref();
+    let mut reports = reports.unwrap_or(&broker.disk_health).clone();
+    reports.retain(|(directory, _)| online.contains(directory));
+    let is_changed = *cordoned != broker.cordoned_directories || reports != broker.disk_health;
     let record = BrokerChangeRecord {
         id: command.id,
         epoch: command.epoch,
@@ -188,10 +198,8 @@ pub fn change(
             broker.in_controlled_shutdown,
         ),
         directories: remains.then_some(online),
-        cordoned_directories: command
-            .cordoned_directories
-            .clone()
-            .filter(|cordoned| *cordoned != broker.cordoned_directories),
+        cordoned_directories: is_changed.then(|| cordoned.clone()),
+        disk_health: is_changed.then_some(reports),
         draining: None,
         unsettled: None,
     };
@@ -249,6 +257,7 @@ pub fn mark(image: &MetadataImage, command: &MarkBrokers) -> Result<Vec<Record>,
                 in_controlled_shutdown: None,
                 directories: None,
                 cordoned_directories: None,
+                disk_health: None,
                 draining,
                 unsettled,
             }));

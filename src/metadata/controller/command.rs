@@ -9,12 +9,20 @@ use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
+use crate::brokers::disk_health::DiskReports;
+use crate::brokers::vetting::hand_over::HandOver;
 use crate::image::delta::ConfigResource;
 use crate::links::LinkCommand;
+use crate::links::restored_source::FollowRestore;
+use crate::partitions::quorum::AlterQuorum;
+use crate::records::services::RecordSwap;
 use crate::records::{
     BrokerEndpoint, DirectoryId, FeatureLevelRecord, SupportedFeature, uuid_bytes,
 };
+use crate::recovery::topic_restore::RestoreCommand;
 use crate::security::security_changes::{SecurityCommand, SecurityReply};
+use crate::tiers::TierCommand;
+use crate::tiers::ownership::OwnershipCommand;
 use dohle_base::config::ConfigText;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, ProducerId, TopicId, Zxid};
@@ -66,6 +74,24 @@ pub enum Command {
     Paid(#[n(0)] Paid),
     #[n(22)]
     Link(#[n(0)] LinkCommand),
+    /// The reply is `Reply::AlterPartition`. All later commands get `Reply::Done`.
+    #[n(23)]
+    AlterQuorum(#[n(0)] AlterQuorum),
+    #[n(24)]
+    Tier(#[n(0)] TierCommand),
+    #[n(25)]
+    Ownership(#[n(0)] Box<OwnershipCommand>),
+    #[n(26)]
+    Restore(#[n(0)] Box<RestoreCommand>),
+    #[n(27)]
+    FollowRestore(#[n(0)] FollowRestore),
+    #[n(28)]
+    HandOver(#[n(0)] HandOver),
+    /// Adjusts existing topics to their replicas, and to the operator's choice of a minimum.
+    #[n(29)]
+    FollowReplicas,
+    #[n(30)]
+    Swap(#[n(0)] RecordSwap),
 }
 
 /// A command that changes partitions, from a client with a controller mutation quota.
@@ -179,6 +205,9 @@ pub struct FormatCluster {
     pub features: Vec<FeatureLevelRecord>,
     #[n(2)]
     pub founding: Option<u64>,
+    /// `None` lets a test start with an upgrade that is not finished.
+    #[n(3)]
+    pub format: Option<u32>,
 }
 
 /// The updates are applied atomically.
@@ -265,6 +294,9 @@ pub struct ChangeBroker {
     /// With `fenced`: other brokers that are considered to have failed at the same time.
     #[n(6)]
     pub gone_with: Option<Vec<NodeId>>,
+    /// The complete list. Set it together with `cordoned_directories`.
+    #[n(7)]
+    pub disk_health: Option<DiskReports>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

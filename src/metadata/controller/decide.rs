@@ -11,14 +11,14 @@ use crate::command::{AlterPartition, ApiError, Command, PaidReply, Reply};
 use crate::image::MetadataImage;
 use crate::image::delta::ConfigResource;
 use crate::partitions::balance::{emptied, manual};
-use crate::partitions::quorum::{AlterQuorum, QuorumChange};
+use crate::partitions::quorum::QuorumChange;
 use crate::partitions::{alter_partition, elect_leaders, elections, proxies, reassignment};
-use crate::records::services::ServiceCommand;
 use crate::records::{ConfigResourceType, Record};
 use crate::security::security_changes;
 use crate::topics::placement::BrokerWeights;
+use crate::topics::replication::FollowReplicas;
 use crate::topics::topic_policy::Policy;
-use crate::{brokers, configs, links, partitions, topics};
+use crate::{brokers, configs, links, partitions, tiers, topics};
 use dohle_base::config::{BrokerConfig, ConfigOverrides};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
@@ -174,13 +174,18 @@ pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_
 }
 
 fn dispatch(image: &MetadataImage, command: &Command, env: &mut Environment<'_>) -> Decision {
-    if let Some(command) = ServiceCommand::of(command) {
-        return decide_single(command.decide(image, env), Reply::Done);
-    }
-    if let Some(command) = AlterQuorum::of(command) {
-        return alter_partitions(image, &command.alter, &command.changes, env.settings);
-    }
+    let done = |decided| decide_single(decided, Reply::Done);
     match command {
+        Command::AlterQuorum(command) => {
+            alter_partitions(image, &command.alter, &command.changes, env.settings)
+        }
+        Command::Tier(command) => done(tiers::decide(image, command)),
+        Command::Ownership(command) => done(command.decide(image)),
+        Command::Restore(command) => done(command.decide(image, env)),
+        Command::FollowRestore(command) => done(command.decide(image)),
+        Command::HandOver(command) => done(command.decide(image, env.settings)),
+        Command::FollowReplicas => done(Ok(FollowReplicas::decide(image, env.settings))),
+        Command::Swap(swap) => done(swap.decide(image)),
         Command::FormatCluster(command) => {
             let records = features::format(image, command, env.settings);
             decide_single(records, Reply::FormatCluster)

@@ -6,7 +6,7 @@ use minicbor::{Decode, Encode};
 
 use crate::image::MetadataImage;
 use crate::records::Record;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
 /// A greater value supersedes a smaller one.
@@ -23,8 +23,6 @@ impl ServiceRecord for DeletedRecords {
     const NAME: &'static str = "deleted.records";
     type Key = (TopicId, PartitionId);
 }
-
-impl OpaqueRecord for DeletedRecords {}
 
 impl DeletedRecords {
     pub fn of(image: &MetadataImage, key: (TopicId, PartitionId)) -> Option<Self> {

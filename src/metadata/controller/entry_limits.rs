@@ -53,13 +53,10 @@ impl Kind {
             Record::Security(Acl(_) | Scram(_) | Quota(_)) => Some(Self::Access),
             Record::Security(Token(_)) => Some(Self::Tokens),
             Record::Config(config) => {
-                let (name, value) = (&config.resource_name, config.value.as_ref()?);
+                let value = config.value.as_ref()?;
                 match config.resource_type {
                     Topic if value.len() > SHORT_VALUE_BYTES => Some(Self::TopicConfigs),
-                    // Other names belong to service records.
-                    Broker if name.is_empty() || name.parse::<i32>().is_ok() => {
-                        Some(Self::BrokerConfigs)
-                    }
+                    Broker => Some(Self::BrokerConfigs),
                     Group | ClientMetrics => Some(Self::ClientConfigs),
                     _ => None,
                 }

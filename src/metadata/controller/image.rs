@@ -17,15 +17,17 @@ use imbl::{OrdMap, OrdSet};
 use minicbor::bytes::ByteVec;
 use uuid::Uuid;
 
+use crate::brokers::disk_health::DiskReports;
 use crate::brokers::vetting::CachedVerdicts;
 use crate::image::delta::ConfigResource;
 use crate::image::topic_image::{PartitionState, TopicImage};
 use crate::links::LinksImage;
-use crate::records::services::OpaqueRecords;
+use crate::records::services::ServiceRecords;
 use crate::records::{BrokerEndpoint, ConfigResourceType, DirectoryId, SupportedFeature};
 use crate::security::security_image::SecurityImage;
 use crate::tiers::Tiers;
 use crate::tiers::ownership::Ownership;
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::config::{ConfigOverrides, tiered_topic};
 use dohle_base::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid};
 
@@ -36,6 +38,7 @@ static NO_OVERRIDES: ConfigOverrides = ConfigOverrides::new();
 pub struct MetadataImage {
     pub cluster_id: Option<Arc<str>>,
     pub founding: Option<u64>,
+    pub(crate) format: ClusterFormat,
     pub applied: Zxid,
     pub topics: OrdMap<TopicId, Arc<TopicImage>>,
     pub(crate) topic_ids: OrdMap<Arc<str>, TopicId>,
@@ -57,7 +60,7 @@ pub struct MetadataImage {
     pub(crate) tiers: Tiers,
     pub(crate) quorum_set_count: usize,
     pub(crate) ownership: Arc<Ownership>,
-    pub(crate) opaque_records: OpaqueRecords,
+    pub(crate) services: ServiceRecords,
     pub(crate) verdicts: CachedVerdicts,
 }
 
@@ -77,6 +80,8 @@ pub struct BrokerRegistration {
     pub directories: Vec<DirectoryId>,
     /// The directories that get no new replicas (KIP-1066).
     pub cordoned_directories: Vec<DirectoryId>,
+    /// The online directories that are slow or full.
+    pub disk_health: DiskReports,
     /// All of the broker's replicas should move to other brokers.
     pub draining: bool,
     /// The broker has not yet been given its share of the replicas.

@@ -15,6 +15,7 @@ pub mod image;
 pub mod links;
 pub mod migrate;
 pub mod partitions;
+pub mod previous_release;
 pub mod records;
 pub mod recovery;
 pub mod security;

@@ -2,7 +2,7 @@
 //!
 //! Records are CBOR arrays with explicit field numbers. Never renumber a field or change its meaning. Add a field as an `Option` with the
 //! next number: it decodes as `None` from an old log, and an old node skips it. An unknown record kind stops an old node, so `releases`
-//! withholds new kinds until every node can read them. A test pins the bytes of every kind.
+//! withholds new kinds until the upgrade is finished. A test pins the bytes of every kind.
 
 pub mod services;
 
@@ -10,10 +10,15 @@ use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
+use self::services::ServiceKey;
+use crate::brokers::disk_health::DiskReports;
 use crate::command::Reply;
 use crate::image::node_list::NodeList;
 use crate::links::LinkRecord;
+use crate::partitions::quorum::QuorumSet;
 use crate::security::security_image::SecurityRecord;
+use crate::tiers::ownership::Ownership;
+use crate::tiers::{TierHead, TierKey};
 use dohle_base::config::ConfigText;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, ProducerId, TopicId, Zxid};
 
@@ -44,6 +49,22 @@ pub enum Record {
     ProducerIds(#[n(0)] ProducerIdsRecord),
     #[n(11)]
     Request(#[n(0)] RequestRecord),
+    /// The metadata format of this record and all later ones (`releases.rs`).
+    #[n(12)]
+    Format(#[n(0)] u32),
+    /// Sets or removes the head of a partition's remote tier.
+    #[n(13)]
+    Tier(#[n(0)] TierKey, #[n(1)] Option<TierHead>),
+    #[n(14)]
+    QuorumSet(#[n(0)] (TopicId, PartitionId), #[n(1)] Option<QuorumSet>),
+    #[n(15)]
+    Ownership(#[n(0)] Box<Ownership>),
+    /// The lowest producer id that is not retired.
+    #[n(16)]
+    ProducerIdFloor(#[n(0)] i64),
+    /// Sets or removes a `ServiceRecord`.
+    #[n(17)]
+    Service(#[n(0)] ServiceKey, #[n(1)] Option<ByteVec>),
     #[n(20)]
     Security(#[n(0)] SecurityRecord),
     #[n(21)]
@@ -181,6 +202,8 @@ pub struct RegisterBrokerRecord {
     /// How long the broker keeps leading after its last contact with the ensemble (`lease.rs`).
     #[n(17)]
     pub lease_ms: Option<i64>,
+    #[n(18)]
+    pub disk_health: Option<DiskReports>,
 }
 
 /// Fields that are `None` are unchanged.
@@ -205,6 +228,9 @@ pub struct BrokerChangeRecord {
     /// The broker has not yet been given its share of the replicas.
     #[n(7)]
     pub unsettled: Option<bool>,
+    /// Set together with `cordoned_directories`.
+    #[n(8)]
+    pub disk_health: Option<DiskReports>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -392,7 +418,7 @@ pub enum ConfigResourceType {
     Topic,
     #[n(4)]
     Broker,
-    /// The controller never stores log levels, so commands and records reuse this type for the records of `services`.
+    /// The controller never stores log levels.
     #[n(64)]
     BrokerLogger,
     #[n(16)]

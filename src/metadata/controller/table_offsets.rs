@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use minicbor::{Decode, Encode};
 
 use crate::image::MetadataImage;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use dohle_base::types::{Offset, PartitionId, TopicId};
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -36,8 +36,6 @@ impl ServiceRecord for TableOffsets {
     const NAME: &'static str = "table.offsets";
     type Key = TopicId;
 }
-
-impl OpaqueRecord for TableOffsets {}
 
 impl TableOffsets {
     /// Has no offsets if the topic's record is missing, unreadable or about another table.

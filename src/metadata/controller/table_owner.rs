@@ -9,7 +9,7 @@ use minicbor::{Decode, Encode};
 
 use crate::image::MetadataImage;
 use crate::records::Record;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use dohle_base::cold::CollectMap;
 use dohle_base::types::NodeId;
 
@@ -29,8 +29,6 @@ impl ServiceRecord for TableOwner {
     const NAME: &'static str = "table.owner";
     type Key = ();
 }
-
-impl OpaqueRecord for TableOwner {}
 
 impl TableOwner {
     pub fn of(image: &MetadataImage) -> Option<Self> {

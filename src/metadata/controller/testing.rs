@@ -167,6 +167,7 @@ pub fn cluster_of(brokers: &[(i32, Option<&str>)]) -> MetadataImage {
     let mut image = MetadataImage::default();
     let format = FormatCluster {
         founding: None,
+        format: Some(crate::releases::NEWEST),
         cluster_id: CLUSTER_ID.into(),
         features: features::of_a_new_cluster(),
     };

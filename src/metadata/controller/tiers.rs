@@ -13,9 +13,8 @@ use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
 use crate::MetadataDelta;
-use crate::command::ApiError;
+use crate::command::{ApiError, Command};
 use crate::image::MetadataImage;
-use crate::records::services::ServiceRecord;
 use crate::records::{ConfigResourceType, Record};
 use dohle_base::config::tiered_topic;
 use dohle_base::error::ErrorCode;
@@ -101,14 +100,15 @@ pub struct TierHead {
     pub is_retired: bool,
 }
 
-impl ServiceRecord for TierHead {
-    const NAME: &'static str = "remote.tier";
-    type Key = TierKey;
-}
-
 /// The record that sets or removes a head.
 pub fn record(key: TierKey, head: Option<&TierHead>) -> Record {
-    TierHead::to_record(&key, head)
+    Record::Tier(key, head.cloned())
+}
+
+impl TierCommand {
+    pub fn to_command(&self) -> Command {
+        Command::Tier(self.clone())
+    }
 }
 
 impl TierHead {
@@ -217,7 +217,7 @@ impl MetadataImage {
 impl MetadataDelta {
     /// The partitions whose heads have changed. `MetadataDelta::whole` lists none.
     pub fn tiers(&self) -> impl Iterator<Item = TierKey> {
-        self.service_records::<TierHead>()
+        self.tiers.iter().copied()
     }
 }
 

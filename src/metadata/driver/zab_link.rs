@@ -26,6 +26,7 @@ pub mod options;
 mod outbound;
 mod owner;
 pub mod pairs;
+mod previous_release;
 mod reach;
 mod secret;
 pub mod tls;
@@ -166,13 +167,13 @@ impl ZabLink {
             None => None,
         };
         let address = socket.as_ref().and_then(|socket| socket.local_addr().ok());
+        let identity = Arc::new(ArcSwap::from_pointee(identity));
         let links = Arc::new(Links::new(
-            identity.hello.node,
+            Arc::clone(&identity),
             &options,
             Arc::clone(&metrics),
         ));
         let duplicates = Arc::clone(&links.duplicates);
-        let identity = Arc::new(ArcSwap::from_pointee(identity));
         let (stop, stopped) = watch::channel(false);
         let (targets, dialled) = watch::channel(BTreeMap::new());
         metrics.register_collector(Arc::new(Arc::downgrade(&links)));

@@ -22,7 +22,7 @@ use dohle_zab::founding::Decision;
 use dohle_zab::message::Standing;
 use dohle_zab::standalone::is_leap;
 use dohle_zab::voters::MAX_HOST_BYTES;
-use dohle_zab::{Hello, Message, Peer, Voter, driver_messages};
+use dohle_zab::{Hello, Message, Peer, Voter};
 
 /// The nodes to dial, each with its addresses in the order in which to try them.
 pub type Targets = BTreeMap<NodeId, Vec<Voter>>;
@@ -214,8 +214,11 @@ impl<H: Host> Member<H> {
             self.dialing.forget_referral_of(from);
             self.refer(from);
         }
-        match driver_messages::payload_of(message).map(minicbor::decode) {
-            Some(Ok(AddressMessage::Referral(leader, addresses))) if !self.peer.is_current() => {
+        let Message::Driver(payload) = message else {
+            return;
+        };
+        match minicbor::decode(payload) {
+            Ok(AddressMessage::Referral(leader, addresses)) if !self.peer.is_current() => {
                 let valid = addresses.into_iter().take(MAX_REFERRED_ADDRESSES);
                 let valid = valid.filter(|(host, _)| host.len() <= MAX_HOST_BYTES);
                 let addresses = valid.map(|(host, port)| Voter::at(host, port)).collect();
@@ -223,7 +226,7 @@ impl<H: Host> Member<H> {
                     self.dialing.referrals.insert(from, (leader, addresses));
                 }
             }
-            Some(Ok(AddressMessage::Moved(node, host, port))) => {
+            Ok(AddressMessage::Moved(node, host, port)) => {
                 let is_proved =
                     node == from || node == self.options.node && self.options.listens_as_named;
                 if is_proved
@@ -269,7 +272,7 @@ impl<H: Host> Member<H> {
 
     fn send_address(&mut self, to: NodeId, message: &AddressMessage) {
         let payload = minicbor::to_vec(message).unwrap_or_default();
-        driver_messages::send(&mut self.peer, to, &payload);
+        self.peer.send_to_driver(to, payload.into());
     }
 }
 

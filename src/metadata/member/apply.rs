@@ -111,7 +111,9 @@ impl<H: Host> Member<H> {
     }
 
     fn publish(&mut self, delta: MetadataDelta) {
-        if may_reveal_release(&delta) {
+        // The format decides which peers are acceptable, and which version this node speaks.
+        self.connections.is_stale |= delta.features;
+        if delta.features || may_reveal_release(&delta) {
             self.close_unsupported_peers();
         }
         self.outputs.push_back(Output::Publish {

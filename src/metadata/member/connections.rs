@@ -4,12 +4,17 @@ use uuid::Uuid;
 
 use crate::interface::{Event, Host, Identity, Now, Output};
 use crate::member::Member;
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::small_map::SmallMap;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
+use dohle_controller::command::ApiError;
 use dohle_controller::configs::previous_release::{UNSUPPORTED, is_unsupported};
+use dohle_controller::releases;
 use dohle_zab::admission::{LocalMembership, disconnect_reason};
-use dohle_zab::{Hello, Input, Message};
+use dohle_zab::{Hello, Input, Message, previous_release};
+
+const OUTDATED: &str = "the cluster's upgrade is finished, and the peer has not been upgraded; start it with this release";
 
 struct Connection {
     hello: Hello,
@@ -62,7 +67,7 @@ impl<H: Host> Member<H> {
         }
         if is_unsupported(&self.image, node, hello.incarnation) {
             self.on_refused(node, None, UNSUPPORTED.to_owned());
-            self.report(Event::UnsupportedPeer(node));
+            self.report(Event::UnsupportedPeer(node, UNSUPPORTED));
             return Err(UNSUPPORTED);
         }
         self.peer.meet(&hello);
@@ -109,6 +114,12 @@ impl<H: Host> Member<H> {
         if connection.is_closing {
             return;
         }
+        if let Message::Greeting { format, .. } = message
+            && self.is_outdated(format)
+        {
+            self.report(Event::UnsupportedPeer(from, OUTDATED));
+            return self.close(from, OUTDATED);
+        }
         if connection.is_unvouched && self.detect_standalone(from, &message) {
             return self.close(
                 from,
@@ -134,6 +145,7 @@ impl<H: Host> Member<H> {
     pub fn identity(&self) -> Identity {
         let mut hello = self.peer.hello(self.options.incarnation);
         hello.founding = self.founding();
+        hello.version = previous_release::version(self.image.format());
         Identity {
             hello,
             voters: self.peer.voters().clone(),
@@ -187,12 +199,35 @@ impl<H: Host> Member<H> {
     /// The metadata may reveal a peer's release only after the peer has connected.
     pub(crate) fn close_unsupported_peers(&mut self) {
         let open = (self.connections.connected.values()).filter(|it| !it.is_closing);
-        let unsupported =
-            open.filter(|it| is_unsupported(&self.image, it.hello.node, it.hello.incarnation));
-        for node in Vec::from_iter(unsupported.map(|it| it.hello.node)) {
-            self.report(Event::UnsupportedPeer(node));
-            self.close(node, UNSUPPORTED);
+        let unsupported = open.filter_map(|it| {
+            let (node, format) = (it.hello.node, self.peer.format_of(it.hello.node));
+            let is_unsupported = is_unsupported(&self.image, node, it.hello.incarnation);
+            let is_outdated = format.is_some_and(|format| self.is_outdated(format));
+            let reason = is_unsupported.then_some(UNSUPPORTED);
+            Some((node, reason.or(is_outdated.then_some(OUTDATED))?))
+        });
+        for (node, reason) in Vec::from_iter(unsupported) {
+            self.report(Event::UnsupportedPeer(node, reason));
+            self.close(node, reason);
         }
+    }
+
+    /// Whether a peer that announces this format cannot read the cluster's records.
+    fn is_outdated(&self, format: u32) -> bool {
+        self.image.format() == ClusterFormat::Current && format < releases::NEWEST
+    }
+
+    /// Fails unless every voter and every connected node reads the newest format. Unlike a broker, a dedicated controller has no registration.
+    pub(crate) fn check_peers_upgraded(&self) -> Result<(), ApiError> {
+        let connected = self.connections.connected.values().map(|it| it.hello.node);
+        for node in self.peer.voters().nodes().chain(connected) {
+            match self.peer.format_of(node) {
+                Some(format) if format >= releases::NEWEST => {}
+                None if !self.peer.voters().contains(node) => {}
+                format => return Err(releases::not_upgraded(node, format.is_none())),
+            }
+        }
+        Ok(())
     }
 
     fn close(&mut self, node: NodeId, reason: &'static str) {

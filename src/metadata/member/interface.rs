@@ -132,7 +132,7 @@ pub enum Event {
     Marked,
     SessionExpired(NodeId),
     /// This node has rejected a peer, because the peer's release is not supported.
-    UnsupportedPeer(NodeId),
+    UnsupportedPeer(NodeId, &'static str),
     /// A request from this node, or a response from the leader, is of a later release.
     Undecodable(Option<NodeId>),
     Violation {

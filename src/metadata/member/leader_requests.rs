@@ -7,9 +7,11 @@ use bytes::Bytes;
 use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
+use dohle_controller::previous_release::sent_command;
 use dohle_controller::records::uuid_bytes;
 use dohle_partition_logic::admission::HandoverId;
 use dohle_zab::{Status, Voters};
@@ -193,11 +195,21 @@ impl LeaderRequest {
     }
 
     /// A request is valid only for the process that has sent it.
-    pub(crate) fn to_payload(&self, incarnation: Uuid, scratch: &mut Scratch) -> Bytes {
+    pub(crate) fn to_payload(
+        &self,
+        incarnation: Uuid,
+        format: ClusterFormat,
+        scratch: &mut Scratch,
+    ) -> Bytes {
+        let replaced = match self {
+            Self::Command(command, drained, is_overtaken) => sent_command(command, format)
+                .map(|command| Self::Command(command, drained.clone(), *is_overtaken)),
+            _ => None,
+        };
         scratch.encoded(|bytes| {
             bytes.extend_from_slice(incarnation.as_bytes());
             // Writing to a `Vec` cannot fail.
-            let _ = minicbor::encode(self, bytes);
+            let _ = minicbor::encode(replaced.as_ref().unwrap_or(self), bytes);
         })
     }
 

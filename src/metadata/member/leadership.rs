@@ -13,15 +13,17 @@ use crate::interface::{Event, Failure, Host};
 use crate::leader_requests::{LeaderRequest, LeaderResponse, Quorum, Relayed, Submitter};
 use crate::member::Member;
 use crate::voter_changes::{Deferred, Requested};
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::small_map::SmallMap;
 use dohle_base::types::{NodeId, TopicId, Zxid};
-use dohle_controller::command::{Command, FormatCluster};
+use dohle_controller::command::{Command, FormatCluster, Reply};
 use dohle_controller::handover::{LeadershipTerm, check_drained};
+use dohle_controller::previous_release::read_command;
 use dohle_controller::records::{Record, RequestRecord};
 use dohle_controller::snapshot::encode_records;
 use dohle_controller::{
     Environment, MetadataDelta, MetadataImage, Mutations, WithObservations, decide, features,
-    migrate, producer_ids,
+    migrate, producer_ids, releases,
 };
 use dohle_zab::Request;
 
@@ -127,7 +129,7 @@ impl<H: Host> Member<H> {
 
     pub(crate) fn on_request(&mut self, request: &Request) -> Result<(), Failure> {
         let (node, seq) = (request.from, request.seq);
-        let Some((incarnation, decoded)) = LeaderRequest::from_payload(&request.payload) else {
+        let Some((incarnation, mut decoded)) = LeaderRequest::from_payload(&request.payload) else {
             self.report(Event::Undecodable(Some(node)));
             self.respond(
                 node,
@@ -142,6 +144,9 @@ impl<H: Host> Member<H> {
             incarnation,
             seq,
         };
+        if let LeaderRequest::Command(command, ..) = &mut decoded {
+            read_command(command, self.speculative().unwrap_or(&self.image));
+        }
         match self.is_connected(submitter) {
             true => self.decide(submitter, &decoded),
             false => Ok(()),
@@ -236,6 +241,14 @@ impl<H: Host> Member<H> {
             return Ok(None);
         };
         let (host, image) = (&self.host, &leadership.speculative);
+        if let Command::UpdateFeatures(command) = command
+            && releases::is_finishing(image, &command.updates)
+            && let Err(error) = self.check_peers_upgraded()
+        {
+            return Ok(Some(LeaderResponse::Reply(Reply::UpdateFeatures(Err(
+                error,
+            )))));
+        }
         let weights = host.broker_weights();
         let mut environment = Environment {
             new_id: &mut || host.new_id(),
@@ -287,7 +300,8 @@ impl<H: Host> Member<H> {
 
     fn propose_records(&mut self, records: Vec<Record>) -> Result<(), Failure> {
         assert!(!records.is_empty(), "a proposal has no records");
-        let payload = (self.scratch).encoded(|bytes| encode_records(&records, bytes));
+        let format = self.speculative().unwrap_or(&self.image).format();
+        let payload = (self.scratch).encoded(|bytes| encode_records(&records, format, bytes));
         let (Ok(zxid), Some(leadership)) = (self.peer.propose(payload), &mut self.leadership)
         else {
             // The epoch's zxid counter is exhausted. The request is retried after the election.
@@ -331,6 +345,8 @@ impl<H: Host> Member<H> {
             cluster_id,
             features: features::of_a_new_cluster(),
             founding: Some(self.host.random()),
+            format: (self.options.first_format == ClusterFormat::Current)
+                .then_some(releases::NEWEST),
         });
         self.propose(&command, Terms::default())?;
         Ok(true)

@@ -72,7 +72,11 @@ impl<H: Host> Member<H> {
     /// Sends a request to the leader, which may be this node. The response follows once this node has applied its result.
     pub fn submit(&mut self, request: LeaderRequest, waiter: H::Waiter, now: Now) {
         assert!(self.has_room(), "too many open requests");
-        let payload = request.to_payload(self.options.incarnation, &mut self.scratch);
+        let payload = request.to_payload(
+            self.options.incarnation,
+            self.image.format(),
+            &mut self.scratch,
+        );
         let deadline = now.tick.plus_ms(RESPONSE_TIMEOUT_MS);
         if let Err(waiter) = self.requests.enqueue(request, payload, waiter, deadline) {
             self.fail([waiter], RequestError::TooLarge);
@@ -381,7 +385,9 @@ impl<H: Host> Member<H> {
             && !mutated!(self, OvertakenRequestsDropped)
         {
             let (incarnation, scratch) = (self.options.incarnation, &mut self.scratch);
-            (self.requests).renumber_overtaken(last, |it| it.to_payload(incarnation, scratch));
+            (self.requests).renumber_overtaken(last, |it| {
+                it.to_payload(incarnation, self.image.format(), scratch)
+            });
         }
     }
 

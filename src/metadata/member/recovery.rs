@@ -11,6 +11,7 @@ use crate::interface::{Failure, Host, Now};
 use crate::member::Member;
 use crate::requests::{OpenLimits, Requests};
 use crate::snapshots::Snapshots;
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::rate_windows::Windows;
 use dohle_base::types::NodeId;
 use dohle_controller::lease::Lease;
@@ -47,6 +48,8 @@ pub struct MemberOptions {
     pub mutation_windows: Windows,
     /// A log shorter than this is not worth a snapshot.
     pub snapshot_after_bytes: u64,
+    /// The format of a cluster that this node bootstraps.
+    pub first_format: ClusterFormat,
 }
 
 /// The contents of the metadata directory.

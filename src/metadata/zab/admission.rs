@@ -1,6 +1,8 @@
 //! Decides which peers may connect: a peer must have the same cluster and protocol version, and must not use a copy of another node's disk.
 //! `votes` decides whether a connected peer's vote counts.
 
+use core::ops::RangeInclusive;
+
 use uuid::Uuid;
 
 use crate::founding::Past;
@@ -8,7 +10,9 @@ use crate::voters::{Voter, Voters};
 use dohle_base::types::NodeId;
 
 /// The version of the messages and the handshake.
-pub const PROTOCOL_VERSION: u16 = 1;
+pub const PROTOCOL_VERSION: u16 = 2;
+/// The versions that a node understands.
+pub const VERSIONS: RangeInclusive<u16> = crate::previous_release::VERSION..=PROTOCOL_VERSION;
 
 /// The first message that each end of a connection sends.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,7 +84,7 @@ pub fn admit(
     cluster_id: Option<&str>,
     voters: &Voters,
 ) -> Result<(), Refusal> {
-    if hello.version != PROTOCOL_VERSION {
+    if !VERSIONS.contains(&hello.version) {
         return Err(Refusal::Version {
             node: hello.node,
             version: hello.version,

@@ -1,13 +1,19 @@
 //! Encodes and decodes peer messages. Pure. Decoding is bounded by the input size and never panics.
 //!
 //! A message is a tag followed by big-endian fields. A payload either has a length prefix or takes the rest of the message, and a decoded
-//! payload shares the receive buffer. Messages have no version: it is agreed once per connection (`admission::PROTOCOL_VERSION`).
+//! payload shares the receive buffer.
+
+use core::net::IpAddr;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use uuid::Uuid;
 
+use crate::checksums::Digest;
 use crate::election::Vote;
-use crate::message::{LearnerInfo, Message, Notification, Proposal, ProposalKind, Standing};
+use crate::lost_proposals::Position;
+use crate::message::{
+    LearnerInfo, Liveness, Message, Notification, Proposal, ProposalKind, Standing,
+};
 use crate::voters::Voters;
 use dohle_base::types::{NodeId, Zxid};
 
@@ -24,7 +30,7 @@ pub enum MessageError {
     Left(usize, u8),
 }
 
-mod tag {
+pub(crate) mod tag {
     pub const LOOKING: u8 = 1;
     pub const FOLLOWING: u8 = 2;
     pub const LEADING: u8 = 3;
@@ -49,6 +55,12 @@ mod tag {
     pub const ANSWER: u8 = 22;
     pub const SYNC: u8 = 23;
     pub const SYNCED: u8 = 24;
+    pub const GREETING: u8 = 25;
+    pub const CHECKSUMS: u8 = 26;
+    pub const WANTS_SNAPSHOT: u8 = 27;
+    pub const CHALLENGE: u8 = 28;
+    pub const ALIVE: u8 = 29;
+    pub const DRIVER: u8 = 30;
 }
 
 pub fn encode(message: &Message, into: &mut BytesMut) {
@@ -114,6 +126,34 @@ pub fn encode(message: &Message, into: &mut BytesMut) {
         }
         Message::Sync { seq } => put_number(tag::SYNC, *seq, into),
         Message::Synced { seq, zxid } => put_round(tag::SYNCED, *seq, *zxid, into),
+        Message::Greeting { position, format } => {
+            into.put_u8(tag::GREETING);
+            into.put_u32(position.epoch);
+            into.put_u64(position.last.0);
+            into.put_u32(*format);
+        }
+        Message::Checksums { common, sums } => {
+            put_zxid(tag::CHECKSUMS, *common, into);
+            into.put_u8(sums.len() as u8);
+            for sum in sums {
+                into.put_u64(sum.zxid.0);
+                into.put_u32(sum.crc);
+            }
+        }
+        Message::WantsSnapshot => into.put_u8(tag::WANTS_SNAPSHOT),
+        Message::Liveness(Liveness::Challenge { claimant, address }) => {
+            into.put_u8(tag::CHALLENGE);
+            into.put_u128(claimant.as_u128());
+            into.put_slice(address.to_string().as_bytes());
+        }
+        Message::Liveness(Liveness::Alive { claimant }) => {
+            into.put_u8(tag::ALIVE);
+            into.put_u128(claimant.as_u128());
+        }
+        Message::Driver(payload) => {
+            into.put_u8(tag::DRIVER);
+            into.put_slice(payload);
+        }
     }
 }
 
@@ -255,8 +295,53 @@ impl Reader<'_> {
                 seq: self.u64()?,
                 zxid: self.zxid()?,
             },
+            _ => return self.any_role(),
+        })
+    }
+
+    fn any_role(&mut self) -> Result<Message, MessageError> {
+        Ok(match self.tag {
+            tag::GREETING => Message::Greeting {
+                position: Position {
+                    epoch: self.u32()?,
+                    last: self.zxid()?,
+                },
+                format: self.u32()?,
+            },
+            tag::CHECKSUMS => {
+                let (common, mut sums) = (self.zxid()?, Vec::new());
+                for _ in 0..self.u8()? {
+                    let (zxid, crc) = (self.zxid()?, self.u32()?);
+                    sums.push(Digest { zxid, crc });
+                }
+                Message::Checksums { common, sums }
+            }
+            tag::WANTS_SNAPSHOT => Message::WantsSnapshot,
+            tag::CHALLENGE => Message::Liveness(Liveness::Challenge {
+                claimant: self.uuid()?,
+                address: self.address()?,
+            }),
+            tag::ALIVE => Message::Liveness(Liveness::Alive {
+                claimant: self.uuid()?,
+            }),
+            tag::DRIVER => Message::Driver(self.rest()),
             other => return Err(MessageError::Tag(other)),
         })
+    }
+
+    /// Accepts only the canonical text, so that a message has one encoding.
+    fn address(&mut self) -> Result<IpAddr, MessageError> {
+        let bytes = self.rest();
+        let address = str::from_utf8(&bytes)
+            .ok()
+            .and_then(|text| text.parse().ok());
+        let address = address.filter(|address: &IpAddr| address.to_string() == bytes);
+        address.ok_or(MessageError::Field(self.tag))
+    }
+
+    fn uuid(&mut self) -> Result<Uuid, MessageError> {
+        let number = self.from.try_get_u128().map_err(|_| MessageError::Short)?;
+        Ok(Uuid::from_u128(number))
     }
 
     fn notification(&mut self) -> Result<Message, MessageError> {
@@ -284,9 +369,7 @@ impl Reader<'_> {
             accepted_epoch: self.u32()?,
             directory: match self.flag()? {
                 false => None,
-                true => Some(Uuid::from_u128(
-                    self.from.try_get_u128().map_err(|_| MessageError::Short)?,
-                )),
+                true => Some(self.uuid()?),
             },
         })
     }

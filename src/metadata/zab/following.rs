@@ -7,7 +7,6 @@
 //! A message that does not match the current phase belongs to an earlier attempt or indicates a bug in the peer. It is never acted on.
 
 use crate::checksums::Digest;
-use crate::extension::Extension;
 use crate::founding::Conflict;
 use crate::history::{Synchronization, follows};
 use crate::message::{LearnerInfo, Message, Proposal};
@@ -284,7 +283,7 @@ impl Peer {
         if let Role::Following(following) = &mut self.role {
             following.has_diverged = true;
         }
-        self.send_extension(from, &Extension::WantsSnapshot);
+        self.send_after_greeting(from, Message::WantsSnapshot);
     }
 
     /// Stops this node and returns true if the leader was made standalone from an older history. Following that leader would discard proposals that

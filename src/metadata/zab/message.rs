@@ -2,10 +2,14 @@
 //!
 //! A learner is any node that follows the leader: either a follower, which votes, or an observer, which does not.
 
+use core::net::IpAddr;
+
 use bytes::Bytes;
 use uuid::Uuid;
 
+use crate::checksums::Digest;
 use crate::election::Vote;
+use crate::lost_proposals::Position;
 use crate::voters::Voters;
 use dohle_base::types::{NodeId, Zxid};
 
@@ -68,8 +72,36 @@ pub struct LearnerInfo {
     pub directory: Option<Uuid>,
 }
 
+/// Asks whether a peer's process is still running, after another process has claimed its node id. The peer connection responds itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Liveness {
+    Challenge {
+        claimant: Uuid,
+        address: IpAddr,
+    },
+    /// Proves that the sender was running after the claimant had started.
+    Alive {
+        claimant: Uuid,
+    },
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message {
+    /// The first message on a connection: the end of the sender's history, and the newest format of proposals that it can read.
+    Greeting {
+        position: Position,
+        format: u32,
+    },
+    /// From the leader, before DIFF or TRUNC: running checksums of its history that end at `common`.
+    Checksums {
+        common: Zxid,
+        sums: Vec<Digest>,
+    },
+    /// To the leader: the histories differ, so the learner needs a snapshot instead of DIFF or TRUNC.
+    WantsSnapshot,
+    Liveness(Liveness),
+    /// A payload for the receiver's driver.
+    Driver(Bytes),
     /// Election.
     Notification(Notification),
     /// Discovery, to the leader: the learner's last accepted epoch.

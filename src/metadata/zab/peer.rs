@@ -106,8 +106,6 @@ pub struct Peer {
     pub(crate) awaits_voters_until: Option<Tick>,
     /// `None` until `enable_checks`.
     pub digests: Option<Digests>,
-    /// The connected nodes that support protocol extensions.
-    pub(crate) extension_peers: BTreeSet<NodeId>,
     /// The newest format of proposals that this node and the connected nodes can read.
     pub(crate) formats: SmallMap<NodeId, u32>,
     /// The leader whose history differs from this node's, until `take_divergence` returns it.
@@ -172,7 +170,6 @@ impl Peer {
             inquiry: None,
             awaits_voters_until: None,
             digests: None,
-            extension_peers: BTreeSet::new(),
             formats: SmallMap::new(),
             diverged_from: None,
             #[cfg(any(test, feature = "test-hooks"))]
@@ -406,7 +403,6 @@ impl Peer {
 
     fn on_disconnected(&mut self, node: NodeId) {
         self.links.remove(&node);
-        self.extension_peers.remove(&node);
         self.formats.remove(&node);
         self.unreported_peers.remove(&node);
         // Messages for the old connection must not be sent on the next one.
@@ -426,10 +422,16 @@ impl Peer {
     }
 
     fn on_message(&mut self, from: NodeId, message: Message) {
-        if !self.links.contains(&from) || self.on_extension(from, &message) {
+        if !self.links.contains(&from) {
             return;
         }
         match message {
+            Message::Greeting { .. } | Message::Checksums { .. } | Message::WantsSnapshot
+                if self.digests.is_none() => {}
+            Message::Greeting { position, format } => self.on_greeting(from, position, format),
+            Message::Checksums { common, sums } => self.on_checksums(from, common, &sums),
+            Message::WantsSnapshot => self.on_wants_snapshot(from),
+            Message::Liveness(_) | Message::Driver(_) => {}
             Message::Notification(notification) => self.on_notification(from, notification),
             Message::FollowerInfo(info) | Message::ObserverInfo(info) => {
                 self.on_learner_info(from, info);

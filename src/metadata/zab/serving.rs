@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 
-use crate::extension::Extension;
 use crate::history::Synchronization;
 use crate::learner::{Stage, Transfer};
 use crate::message::Message;
@@ -43,7 +42,7 @@ impl Peer {
     fn send_checksums(&mut self, node: NodeId, common: Zxid) {
         if let Some(digests) = &self.digests {
             let sums = digests.running(common);
-            self.send_extension(node, &Extension::Checksums { common, sums });
+            self.send_after_greeting(node, Message::Checksums { common, sums });
         }
     }
 

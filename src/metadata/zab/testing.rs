@@ -634,6 +634,7 @@ pub fn describe(message: &Message) -> String {
         Message::Answer { seq, after, .. } => write!(line, "ANSWER {seq} after {}", name(*after)),
         Message::Sync { seq } => write!(line, "SYNC {seq}"),
         Message::Synced { seq, zxid } => write!(line, "SYNCED {seq} {}", name(*zxid)),
+        other => write!(line, "{other:?}"),
     };
     written.unwrap();
     line

@@ -14,7 +14,9 @@ mod epoch_files;
 mod extent;
 mod file_names;
 pub mod inspection;
+mod migrate;
 mod presence;
+mod previous_release;
 mod read_only;
 pub mod recovery;
 pub mod repair;
@@ -31,6 +33,7 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::disk::block_writer::BlockWriter;
 use dohle_base::disk::storage::{Lock, OpenMode, Storage, write_privately};
 use dohle_base::types::Zxid;
@@ -67,6 +70,8 @@ pub struct ZabLog {
     storage: Arc<RetryingStorage>,
     dir: PathBuf,
     salt: u32,
+    /// The form in which files are written.
+    format: ClusterFormat,
     /// The generation of all valid files.
     generation: u32,
     /// Oldest first. The last is the active segment.
@@ -135,7 +140,8 @@ impl ZabLog {
 
     fn write_line(&self, name: &str, value: &str) -> Result<(), ZabLogError> {
         let path = self.dir.join(name);
-        write_privately(&*self.storage, &path, epoch_files::encode(value).as_bytes())
+        let text = epoch_files::encode(value, self.format);
+        write_privately(&*self.storage, &path, text.as_bytes())
             .map_err(|error| ZabLogError::io(&path, error))
     }
 
@@ -147,7 +153,11 @@ impl ZabLog {
         if size > segment::MAX_BODY_LEN {
             return Err(ZabLogError::TooLarge(size));
         }
-        if self.open.as_ref().is_none_or(OpenSegment::is_full) {
+        if self.format == ClusterFormat::Previous
+            && previous_release::format_of(&*self.storage, &self.dir) == ClusterFormat::Current
+        {
+            self.convert(first.zxid)?;
+        } else if self.open.as_ref().is_none_or(OpenSegment::is_full) {
             self.roll(first.zxid)?;
         }
         let (Some(open), Some(info)) = (self.open.as_mut(), self.segments.back_mut()) else {
@@ -215,7 +225,7 @@ impl ZabLog {
     }
 
     fn create(&mut self, path: &Path, header: segment::Header) -> io::Result<OpenSegment> {
-        let bytes = header.encode();
+        let bytes = header.encode(self.format);
         let written = match self.spares.take(&*self.storage, path, &bytes)? {
             Some(written) => written,
             None => {

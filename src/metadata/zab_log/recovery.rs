@@ -15,8 +15,9 @@ use crate::shortages::RetryingStorage;
 use crate::spares::{self, Spares};
 use crate::{
     ACCEPTED_EPOCH, CURRENT_EPOCH, LOCK, LOG_PREFIX, OpenSegment, PREALLOCATED_BYTES, RIVAL,
-    SegmentInfo, ZabLog, epoch_files, snapshot,
+    SegmentInfo, ZabLog, epoch_files, previous_release, snapshot,
 };
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::disk::log_dir_storage::in_words_at;
 use dohle_base::disk::storage::{OpenMode, Storage};
 use dohle_base::types::Zxid;
@@ -148,7 +149,8 @@ impl ZabLog {
         } else {
             Vec::new()
         };
-        let log = ZabLog {
+        let mut log = ZabLog {
+            format: previous_release::format_of(&*storage, dir),
             storage,
             dir: dir.to_owned(),
             salt,
@@ -168,6 +170,9 @@ impl ZabLog {
             earlier_digests,
             _lock: lock,
         };
+        if !log.old_epoch_files()?.is_empty() {
+            log.format = ClusterFormat::Previous;
+        }
         Ok(Opened {
             log,
             recovered,

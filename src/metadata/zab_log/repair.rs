@@ -7,7 +7,10 @@
 use std::path::{Path, PathBuf};
 
 use super::segment::{self};
-use super::{ACCEPTED_EPOCH, CURRENT_EPOCH, RIVAL, ZabLog, ZabLogError, epoch_files, snapshot};
+use super::{
+    ACCEPTED_EPOCH, CURRENT_EPOCH, RIVAL, ZabLog, ZabLogError, epoch_files, previous_release,
+    snapshot,
+};
 use crate::extent::{EXTENT, Extent};
 use crate::inspection::{Inspection, contains};
 use crate::segment::Header;
@@ -99,7 +102,8 @@ pub fn repair(
             quarantine.move_in(&path)?;
         }
         if let Some(value) = value {
-            write(storage, &path, epoch_files::encode(&value).as_bytes())?;
+            let text = epoch_files::encode(&value, previous_release::format_of(storage, dir));
+            write(storage, &path, text.as_bytes())?;
         }
     }
     repaired.store(storage, dir)?;

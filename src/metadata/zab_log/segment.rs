@@ -7,19 +7,21 @@
 //! ```
 //!
 //! Numbers are little-endian. Version 1 had no generations or kinds; its zeros in those fields have the same meaning now. Up to version 2,
-//! all segments used the same marker.
+//! all segments used the same marker. Version 4 has the layout of version 3, and marks a converted directory.
 //!
 //! A batch is the data of one flush, and the next batch is written only after that flush. So only the last batch can be torn, and an invalid
 //! batch followed by a valid one indicates a disk fault. The last batch is followed by zeros or by leftovers from the file's previous use,
 //! or by nothing if a later segment exists. The salt is part of every marker and CRC, so neither a payload nor another segment's batch can
 //! be mistaken for a batch.
 
+use crate::previous_release::SEGMENT_VERSION;
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::types::Zxid;
 use dohle_zab::{Proposal, ProposalKind};
 
 pub const HEADER_LEN: usize = 32;
 const MAGIC: &[u8; 8] = b"dohlezab";
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
 pub(crate) const BATCH_HEADER_LEN: usize = 16;
 const MARKER: u32 = 0x4841_5442;
 pub(crate) const ALIGNMENT: usize = 8;
@@ -83,11 +85,15 @@ pub enum HeaderError {
 }
 
 impl Header {
-    pub fn encode(self) -> [u8; HEADER_LEN] {
+    pub fn encode(self, format: ClusterFormat) -> [u8; HEADER_LEN] {
+        let version = match format {
+            ClusterFormat::Previous => SEGMENT_VERSION,
+            ClusterFormat::Current => VERSION,
+        };
         let mut bytes = [0; HEADER_LEN];
         let fields = [
             &MAGIC[..],
-            &VERSION.to_le_bytes(),
+            &version.to_le_bytes(),
             &self.stamp.salt.to_le_bytes(),
             &self.first.0.to_le_bytes(),
             &self.generation.to_le_bytes(),
@@ -110,7 +116,7 @@ impl Header {
         {
             let salt = u32_at(segment, 12).unwrap_or(0);
             let stamp = match u32_at(segment, 8) {
-                Some(VERSION) => Stamp::new(salt),
+                Some(3 | VERSION) => Stamp::new(salt),
                 Some(1 | 2) => Stamp {
                     salt,
                     marker: MARKER,
@@ -362,7 +368,7 @@ mod tests {
             proposal(3, &[0; 100]),
             proposal(4, b"last"),
         ];
-        let mut bytes = header.encode().to_vec();
+        let mut bytes = header.encode(ClusterFormat::Current).to_vec();
         let mut ends = [bytes.len(); 4];
         for (batch, range) in [0..2, 2..3, 3..4].into_iter().enumerate() {
             encode_batch(stamp(), &proposals[range], &mut bytes);
@@ -433,7 +439,7 @@ mod tests {
             first: Zxid::new(1, 1),
             generation: 9,
         };
-        let mut bytes = header.encode().to_vec();
+        let mut bytes = header.encode(ClusterFormat::Current).to_vec();
         // Pad it to an aligned position.
         let payload = [&[0; 4][..], &disguised].concat();
         encode_batch(stamp(), &[proposal(1, &payload)], &mut bytes);
@@ -469,7 +475,7 @@ mod tests {
             newer[HEADER_LEN - 4..].copy_from_slice(&crc.to_le_bytes());
             Header::decode(&newer)
         };
-        assert_eq!(of_version(4), Err(HeaderError::Version(4)));
+        assert_eq!(of_version(5), Err(HeaderError::Version(5)));
         for older in [1, 2] {
             let stamp = of_version(older).unwrap().stamp;
             assert_eq!((stamp.salt, stamp.marker), (SALT, MARKER));

@@ -363,6 +363,7 @@ fn track_follower(
         broker_epoch: replica.broker_epoch,
         offset: target.request.fetch_offset,
         log_start: target.request.log_start_offset,
+        alert: target.request.alert,
     };
     let mut outcome = match result {
         Err(ErrorCode::OffsetOutOfRange | ErrorCode::OffsetMovedToTieredStorage)
@@ -394,7 +395,7 @@ fn check_truncation(
 ) -> FetchResult {
     if let Some((_, cut)) = outcome.diverging {
         let requested = &target.request;
-        if FollowerAlert::of(requested.log_start_offset) == Some(FollowerAlert::RefusesTruncation) {
+        if requested.alert == Some(FollowerAlert::RefusesTruncation) {
             partition.on_truncation_refused(replica.node);
         }
         let theirs = (requested.last_fetched_epoch, requested.fetch_offset);

@@ -91,6 +91,7 @@ mod tests {
             current_leader_epoch: LeaderEpoch(0),
             last_fetched_epoch: LeaderEpoch(0),
             log_start_offset: Offset::ZERO,
+            alert: None,
         };
         let all = (0..partitions).map(|index| (key(index), request.clone(), WITH_RECORDS));
         let (by_id, from_follower, now) = (false, true, TimestampMs(0));

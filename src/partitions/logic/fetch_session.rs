@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use indexmap::IndexMap;
 
+use crate::repair::FollowerAlert;
 use dohle_base::collections::SmallVec;
 use dohle_base::error::ErrorCode;
 use dohle_base::fairness::{Holder, Slots};
@@ -60,6 +61,7 @@ pub struct FetchPartition {
     pub last_fetched_epoch: LeaderEpoch,
     /// A follower's own log start offset.
     pub log_start_offset: Offset,
+    pub alert: Option<FollowerAlert>,
 }
 
 /// The parts of a partition's response that the session tracks.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::fetch_session::{FINAL_EPOCH, INITIAL_EPOCH};
+use crate::repair::FollowerAlert;
 use dohle_base::backoff::Backoff;
 use dohle_base::state_machine::{Tick, Timers};
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
@@ -19,6 +20,7 @@ pub struct Position {
     /// The follower has all records below this offset.
     pub offset: Offset,
     pub log_start: Offset,
+    pub alert: Option<FollowerAlert>,
     /// The epoch of the follower's last batch, from which the leader detects divergence.
     pub last_fetched_epoch: LeaderEpoch,
     /// The current leader epoch, as far as this follower knows.
@@ -339,6 +341,7 @@ mod tests {
             log_start: Offset(0),
             last_fetched_epoch: LeaderEpoch(0),
             leader_epoch: LeaderEpoch(0),
+            alert: None,
         }
     }
 

@@ -160,6 +160,7 @@ mod tests {
             log_start: Offset::ZERO,
             last_fetched_epoch: LeaderEpoch(1),
             leader_epoch: LeaderEpoch(1),
+            alert: None,
         };
         pipeline.track(PARTITION, position, bytes);
     }

@@ -9,8 +9,9 @@
 use dohle_base::backoff::Backoff;
 use dohle_base::shortfall::Shortfall;
 use dohle_base::state_machine::Tick;
-use dohle_base::types::{NodeId, Offset};
+use dohle_base::types::NodeId;
 use dohle_controller::PartitionState;
+pub use dohle_protocol::follower_alert::FollowerAlert;
 
 /// How long a damaged replica keeps its role.
 const GRACE_MS: i64 = 3_000;
@@ -18,33 +19,6 @@ const FIRST_RETRY_MS: i64 = 100;
 const LONGEST_RETRY_MS: i64 = 5_000;
 /// The maximum retry interval while every replica has responded and none has a copy.
 const LONGEST_HOPELESS_RETRY_MS: i64 = 30_000;
-
-/// An alert that a follower sends to its leader in place of its log start offset. Release 0.6 expects it there.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FollowerAlert {
-    /// The follower asks to stay outside the ISR.
-    Damaged,
-    /// The follower was told to truncate committed records, and refuses.
-    RefusesTruncation,
-    /// See `LogConfidence::Unproven`. Sent only to an unconfirmed leader.
-    Unproven,
-}
-
-impl FollowerAlert {
-    pub fn as_log_start(self) -> Offset {
-        match self {
-            Self::Damaged => Offset(i64::MAX),
-            Self::RefusesTruncation => Offset(i64::MAX - 1),
-            Self::Unproven => Offset(i64::MAX - 2),
-        }
-    }
-
-    pub fn of(log_start: Offset) -> Option<Self> {
-        let all = [Self::Damaged, Self::RefusesTruncation, Self::Unproven];
-        all.into_iter()
-            .find(|alert| alert.as_log_start() == log_start)
-    }
-}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RepairStatus {
@@ -406,7 +380,7 @@ mod tests {
     fn held_offsets_cover_all_segments_and_outlast_an_incomplete_attempt() {
         let held_at = |offset| Shortfall {
             lagging: nodes(&[3]),
-            held: [Offset(offset)].into(),
+            held: [dohle_base::types::Offset(offset)].into(),
             ..Shortfall::default()
         };
         let mut shortfall = held_at(10);

@@ -37,7 +37,9 @@ pub struct FollowerFetch {
     pub broker_epoch: i64,
     /// The follower has all records below this offset.
     pub offset: Offset,
+    /// Ignored if there is an alert.
     pub log_start: Offset,
+    pub alert: Option<FollowerAlert>,
 }
 
 /// How much of its log a follower has flushed, according to one fetch or to a flush report for that fetch.
@@ -367,7 +369,9 @@ impl Replicas {
             return None;
         }
         let has_it = |follower: &&Follower| {
-            follower.log_start <= offset && follower.acknowledged.is_some_and(|end| end >= offset)
+            follower.alert.is_none()
+                && follower.log_start <= offset
+                && follower.acknowledged.is_some_and(|end| end >= offset)
         };
         let in_sync = self
             .followers
@@ -413,6 +417,7 @@ impl Replicas {
     pub fn low_watermark(&self, leader_start: Offset, is_alive: impl Fn(NodeId) -> bool) -> Offset {
         let alive = self.followers.iter().filter(|f| is_alive(f.node));
         alive
+            .filter(|f| f.alert.is_none())
             .map(|f| f.log_start)
             .min()
             .map_or(leader_start, |low| low.min(leader_start))
@@ -420,8 +425,8 @@ impl Replicas {
 
     /// Whether every follower, live or not, has reported a log start offset of at least `offset`.
     pub fn have_all_deleted(&self, offset: Offset) -> bool {
-        let mut starts = self.followers.iter().map(|follower| follower.log_start);
-        starts.all(|start| start >= offset && FollowerAlert::of(start).is_none())
+        let mut followers = self.followers.iter();
+        followers.all(|follower| follower.log_start >= offset && follower.alert.is_none())
     }
 
     /// The ISR to request, with each follower's broker epoch. `None` if no change is needed or a response is pending. `may_join` returns whether the controller

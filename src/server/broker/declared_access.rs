@@ -30,7 +30,7 @@ use dohle_controller::security_image::SecurityImage;
 use dohle_host::task::spawn_blocking;
 use dohle_node::Node;
 use dohle_node::clients::audit_trail;
-use dohle_service::records::{self, OpaqueRecord};
+use dohle_service::records::{self, ServiceRecord};
 pub(crate) use guard::DeclarationGuard;
 use plan::{Managed, Pbkdf2, Step};
 use revisions::{Fingerprints, Revisions};
@@ -49,7 +49,7 @@ struct Reconciler {
     logged_error: Option<String>,
 }
 
-fn stored<R: OpaqueRecord<Key = ()> + Default>(image: &MetadataImage) -> Result<R, String> {
+fn stored<R: ServiceRecord<Key = ()> + Default>(image: &MetadataImage) -> Result<R, String> {
     let record = image
         .service_record(&())
         .map_err(|error| error.to_string())?;

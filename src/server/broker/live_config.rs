@@ -62,6 +62,7 @@ impl LiveConfig {
     pub(crate) fn is_stale(&self, image: &MetadataImage, delta: &MetadataDelta) -> bool {
         let is_affected = !delta.brokers.is_empty()
             || !delta.configs.is_empty()
+            || !delta.services.is_empty()
             || self.file.observer_topics.is_some();
         is_affected && self.own.overrides(image) != self.overrides
     }

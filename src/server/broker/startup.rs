@@ -87,6 +87,7 @@ pub(crate) async fn start_node(
     is_wanted(config, image.cluster_id())?;
     absent_services::check_metadata(parts.absent, &image)?;
     let directories = logs.claim(me, Some(image.cluster_id()))?;
+    logs.follow_format(image.format())?;
     dohle_zab_log::rescue::discard(&RealStorage, logs.online_paths());
     logs.copy_identities(&RealStorage);
     if !has_other_voters(config) {

@@ -14,7 +14,7 @@ use dohle_controller::tiers::directory_of;
 use dohle_log::ZAB_DIR;
 use dohle_metadata_driver::zab_link::options::is_secret_too_short;
 use dohle_metadata_driver::zab_link::{Address, LinkError, LinkOptions, voters};
-use dohle_zab::{Hello, PROTOCOL_VERSION, Voters};
+use dohle_zab::{Hello, Voters, previous_release};
 use dohle_zab_log::newest_voters;
 
 const OPTION: &str = "ensemble.bootstrap.servers";
@@ -134,7 +134,7 @@ fn check_members(me: i32, voters: &[(i32, bool)]) -> Result<(), String> {
 /// The identity of a process that only requests the voters, and does not join.
 pub(crate) fn hello(config: &BrokerConfig) -> Hello {
     Hello {
-        version: PROTOCOL_VERSION,
+        version: previous_release::VERSION,
         cluster_id: None,
         is_new: false,
         founding: None,

@@ -2,7 +2,7 @@
 
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::ApiError;
-pub use dohle_controller::records::services::{OpaqueRecord, ServiceRecord};
+pub use dohle_controller::records::services::ServiceRecord;
 use dohle_controller::{MetadataImage, Reply};
 use dohle_node::Node;
 
@@ -10,7 +10,7 @@ use dohle_node::Node;
 ///
 /// Fails with INVALID_UPDATE_VERSION if the record has changed, and with UNSUPPORTED_VERSION if the active controller runs a release without
 /// opaque records.
-pub async fn replace<R: OpaqueRecord>(
+pub async fn replace<R: ServiceRecord>(
     node: &Node,
     seen: &MetadataImage,
     key: &R::Key,

@@ -13,11 +13,11 @@ use crate::history::{Content, Floor, Observation, Property, RequestId, Violation
 use crate::runner::count;
 use crate::world::{Event, World};
 use dohle_base::types::NodeId;
-use dohle_controller::command::AlterConfigOp;
+use dohle_controller::command::{AlterConfigOp, FeatureUpdate, UpdateFeatures};
 use dohle_controller::records::ConfigResourceType;
-use dohle_controller::records::services::{OpaqueRecord, ServiceRecord};
+use dohle_controller::records::services::ServiceRecord;
 use dohle_controller::snapshot::decode_records;
-use dohle_controller::{Command, ConfigResource, MetadataImage, Record, Reply};
+use dohle_controller::{Command, ConfigResource, MetadataImage, Record, Reply, features, releases};
 use dohle_member::Response;
 use dohle_member::leader_requests::{LeaderRequest, LeaderResponse};
 use dohle_zab::{Proposal, ProposalKind};
@@ -30,8 +30,6 @@ impl ServiceRecord for Written {
     const NAME: &'static str = "w";
     type Key = String;
 }
-
-impl OpaqueRecord for Written {}
 
 /// Any other command is identified by its process and number.
 pub(crate) fn content_of(proposal: &Proposal) -> Content {
@@ -90,6 +88,7 @@ enum ClientOperation {
     Write(RequestId),
     Read(Floor),
     DescribeQuorum,
+    FinishUpgrade,
     /// A command that changes the metadata each time that it is decided, unless it was the last to do so.
     Overwrite,
 }
@@ -126,6 +125,7 @@ impl World {
         let last = self.requests.last_write;
         match self.chance.below(20) {
             0..=3 => ClientOperation::Read(self.history.floor()),
+            4 if last % 8 == 7 => ClientOperation::FinishUpgrade,
             4 => ClientOperation::DescribeQuorum,
             8..=10 => ClientOperation::Overwrite,
             5..=7 if last > 0 => ClientOperation::Write(self.chance.between(1, last)),
@@ -216,6 +216,19 @@ impl World {
                     vec![set],
                 )))
             }
+            ClientOperation::FinishUpgrade => {
+                let update = FeatureUpdate {
+                    name: releases::FEATURE.to_owned(),
+                    level: releases::NEWEST as i16,
+                    upgrade_type: features::UPGRADE,
+                };
+                Some(LeaderRequest::command(Command::UpdateFeatures(
+                    UpdateFeatures {
+                        updates: vec![update],
+                        validate_only: false,
+                    },
+                )))
+            }
             ClientOperation::DescribeQuorum => Some(LeaderRequest::DescribeQuorum),
             ClientOperation::Read(_) => None,
         };
@@ -288,7 +301,10 @@ impl World {
                 self.observe(Observation::Read { node, floor })?;
             }
             (ClientOperation::DescribeQuorum, Some(LeaderResponse::Quorum(..)))
-            | (ClientOperation::Overwrite, Some(LeaderResponse::Reply(_))) => {}
+            | (
+                ClientOperation::Overwrite | ClientOperation::FinishUpgrade,
+                Some(LeaderResponse::Reply(_)),
+            ) => {}
             (operation, response) => {
                 let reason = format!("{node} responds to {operation:?} with {response:?}");
                 return violated(Property::AnsweredOnce, reason);

@@ -16,7 +16,7 @@ use crate::world::{Event, World};
 use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::MetadataImage;
 use dohle_member::{Event as MemberEvent, Failure, Output};
-use dohle_zab::{Message, Snapshot, Write, codec};
+use dohle_zab::{Message, Snapshot, Write, previous_release};
 
 impl World {
     /// Ends a round of inputs. Sometimes the round stays open for further inputs, as on a busy node.
@@ -75,7 +75,7 @@ impl World {
     ) -> Result<Option<DiskWork>, Violation> {
         match output {
             Output::Send(to, message) => {
-                let message = over_the_wire(message)?;
+                let message = over_the_wire(message, self.process(node).identity.hello.version)?;
                 self.note(|| format!("  {node} sends to {to}: {}", brief_message(&message)));
                 (self.network).send(node, to, message, self.now, &mut self.chance);
             }
@@ -269,10 +269,10 @@ impl World {
 }
 
 /// Encodes and decodes a message.
-fn over_the_wire(message: Message) -> Result<Message, Violation> {
+fn over_the_wire(message: Message, version: u16) -> Result<Message, Violation> {
     let mut bytes = BytesMut::new();
-    codec::encode(&message, &mut bytes);
-    match codec::decode(&mut bytes.freeze()) {
+    previous_release::encode(&message, version, &mut bytes);
+    match previous_release::decode(&mut bytes.freeze()) {
         Ok(same) if same == message => Ok(same),
         other => violated(
             Property::Sanity,

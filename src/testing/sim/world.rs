@@ -21,6 +21,7 @@ use crate::refounding::FormerCluster;
 use crate::run::Run;
 use crate::runner::trace;
 use crate::server::{Running, Server, SimulatedHost};
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::testing::{CLUSTER_ID, SETTINGS};
 use dohle_member::{Member, MemberOptions, Now};
@@ -275,6 +276,11 @@ impl World {
             open: Default::default(),
             mutation_windows: Default::default(),
             snapshot_after_bytes: self.plan.snapshot_after_bytes,
+            // A client may finish the upgrade at any time.
+            first_format: match self.servers[&node].directory.as_u128() % 2 {
+                0 => ClusterFormat::Previous,
+                _ => ClusterFormat::Current,
+            },
         }
     }
 

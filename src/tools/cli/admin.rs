@@ -12,5 +12,6 @@ pub(crate) mod reassign;
 mod replace;
 pub(crate) mod topics;
 pub(crate) mod transactions;
+pub(crate) mod upgrade;
 pub(crate) mod users;
 pub(crate) mod voters;

@@ -6,7 +6,7 @@ use clap::Subcommand;
 use dohle_command::connect::Cluster;
 
 use crate::admin::{
-    acls, brokers, configs, groups, quotas, reassign, topics, transactions, users, voters,
+    acls, brokers, configs, groups, quotas, reassign, topics, transactions, upgrade, users, voters,
 };
 use crate::monitoring::{explain, top};
 use crate::records::{consume, produce};
@@ -68,6 +68,8 @@ client_commands! {
     Log(log::Log),
     /// Show what retention would delete, and resume it after a restore or an import
     Retention(retention::Retention),
+    /// Finish an upgrade of the cluster
+    Upgrade(upgrade::Upgrade),
     /// Diagnose problems such as consumer lag or a partition without a leader
     ///
     /// The exit status is 3 if there is a problem.

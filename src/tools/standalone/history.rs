@@ -157,6 +157,7 @@ impl History {
         let mut features = features::of_a_new_cluster();
         features.retain(|feature| self.draft.image.feature(&feature.name) == 0);
         let format = FormatCluster {
+            format: Some(dohle_controller::releases::NEWEST),
             cluster_id: cluster.to_owned(),
             features,
             founding: Some(rand::random()),

@@ -17,6 +17,7 @@ use std::sync::Arc;
 pub use self::adoption::{AdoptError, Adoption};
 use self::history::{Condition, History, Sources};
 use self::transactions::KnownTransactions;
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::config::broker::absolute;
 use dohle_base::config::{AuthorizerClass, BrokerConfig};
 use dohle_base::disk::storage::{RealStorage, Storage};
@@ -203,7 +204,7 @@ impl RecoveredNode {
         let mut writes = writes.ok_or(StandaloneError::Epochs)?;
         if self.history.condition == Condition::Intact {
             draft.added.extend(more);
-            append(&mut writes, &draft.added);
+            append(&mut writes, &draft.added, draft.image.format());
         } else {
             draft.register(
                 self.node,
@@ -253,14 +254,14 @@ impl RecoveredNode {
 }
 
 /// Adds `records` after the change of voters in `writes`, in the same atomic write.
-fn append(writes: &mut [Write], records: &[Record]) {
+fn append(writes: &mut [Write], records: &[Record], format: ClusterFormat) {
     for write in writes {
         if let Write::Append(proposals) = write
             && let Some(last) = proposals.last().map(|last| last.zxid)
         {
             for (chunk, number) in records.chunks(RECORDS_PER_PROPOSAL).zip(1u64..) {
                 let mut payload = Vec::new();
-                encode_records(chunk, &mut payload);
+                encode_records(chunk, format, &mut payload);
                 proposals.push(Proposal::data(Zxid(last.0 + number), payload));
             }
         }

@@ -19,6 +19,8 @@ use crate::types::TopicId;
 
 /// Identifies the directory, its node and its cluster. A directory that has lost this file counts as a different directory.
 pub const META_PROPERTIES: &str = "meta.properties";
+/// Has the number of the directory's storage format, from format 5 on.
+pub const FORMAT_FILE: &str = "dohle.format";
 /// The subdirectory in which an import stages the contents of a log directory, which may itself be the root of a volume.
 pub const IMPORTING: &str = "importing";
 

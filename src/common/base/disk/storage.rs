@@ -18,6 +18,7 @@ use rustix::io::Errno;
 
 use super::log_dir::META_PROPERTIES;
 use super::open_files::OpenFiles;
+use super::previous_release::{shown, stored};
 use super::{failed_writes, private};
 use crate::cold::ColdSort;
 use crate::fallback::{self, DIRECT_IO, FREE_SPACE, uninterrupted};
@@ -342,7 +343,7 @@ impl Storage for RealStorage {
             .write(mode != OpenMode::Read)
             .create(mode == OpenMode::Create)
             .truncate(false)
-            .open(path)?;
+            .open(stored(path))?;
         if mode == OpenMode::Unbuffered && !set_direct(&file, true) && !USES_FALLBACKS {
             DIRECT_IO.log_once(&"the file system rejects O_DIRECT");
         }
@@ -379,7 +380,7 @@ impl Storage for RealStorage {
                 .saturating_add(metadata.ctime_nsec() / 1_000_000);
             changed = changed.max(Some(TimestampMs(ms)));
             entries.push(DirEntry {
-                name,
+                name: shown(dir, name),
                 is_dir: metadata.is_dir(),
                 len: if has_len { metadata.len() } else { 0 },
             });
@@ -445,11 +446,11 @@ impl Storage for RealStorage {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to)
+        fs::rename(stored(from), stored(to))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        fs::remove_file(path)
+        fs::remove_file(stored(path))
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
@@ -457,7 +458,7 @@ impl Storage for RealStorage {
     }
 
     fn exists(&self, path: &Path) -> bool {
-        path.exists()
+        stored(path).exists()
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
@@ -477,7 +478,7 @@ impl Storage for RealStorage {
             }
             file => file?,
         };
-        let direct = RealFile(fs::File::open(path)?);
+        let direct = RealFile(fs::File::open(stored(path))?);
         let direct = set_direct(&direct.0, true).then_some(&direct as &dyn File);
         let bytes = failed_writes::redo(&*cached, direct, from)?;
         if bytes > 0 {

@@ -12,7 +12,7 @@ use crate::command::{ApiError, Command};
 use crate::image::MetadataImage;
 use crate::image::memory::PARTITION_BYTES;
 use crate::records::BrokerEndpoint;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use crate::topics::is_internal;
 use dohle_base::config::{BrokerConfig, TopicPattern};
 use dohle_base::error::ErrorCode;
@@ -55,8 +55,6 @@ impl ServiceRecord for Capacity {
     const NAME: &'static str = "node.capacity";
     type Key = NodeId;
 }
-
-impl OpaqueRecord for Capacity {}
 
 impl Capacity {
     pub fn configured(config: &BrokerConfig, budget_bytes: usize) -> Self {

@@ -4,10 +4,9 @@
 //! changes if their disks are equally impaired. Leadership moves only to an in-sync replica with a better disk, and the ISR never shrinks below
 //! `min.insync.replicas`.
 //!
-//! A report is encoded as an extra entry in the broker's `cordoned_directories`. The entry is the directory's id rotated left by 16 bits, XOR `MARK`,
-//! XOR a 16-bit code. It matches no directory, so it cordons none. A restarted broker registers without reports.
+//! A restarted broker registers without reports.
 
-use uuid::Uuid;
+use minicbor::{Decode, Encode};
 
 use crate::brokers::vetting::Suspicion;
 use crate::command::{ChangeBroker, Command};
@@ -19,75 +18,66 @@ use crate::records::{DirectoryId, PartitionChangeRecord, Record};
 use dohle_base::cold::ColdSort;
 use dohle_base::types::{NodeId, PartitionId};
 
-/// "dohle.diskstat" in ASCII. The low 16 bits hold the code.
-const MARK: u128 = 0x646f_686c_652e_6469_736b_7374_6174_0000;
 /// A disk counts as far slower than another if their levels differ by at least this much, which is a factor of four to eight.
 const FAR_SLOWER_LEVELS: u8 = 3;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Encode, Decode)]
+#[cbor(index_only)]
 pub enum Speed {
     #[default]
+    #[n(0)]
     Normal = 0,
     /// Flushes are slow, but the disk is not stalled yet. Without this state, a disk that stalls first would look much worse than another that is equally slow.
+    #[n(1)]
     Slow = 1,
     /// Fast again, but not yet for long enough to rejoin the ISR or to lead.
+    #[n(2)]
     Recovering = 2,
     /// A flush missed its deadline, or all flushes have been slow for the length of that deadline.
+    #[n(3)]
     Stalled = 3,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Encode, Decode)]
+#[cbor(index_only)]
 pub enum Room {
     #[default]
+    #[n(0)]
     Enough = 0,
     /// Produce requests are rejected. A follower still replicates.
+    #[n(1)]
     Low = 1,
     /// Writes fail, or are about to.
+    #[n(2)]
     Exhausted = 2,
 }
 
 /// The default is a healthy directory, which is not reported.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Encode, Decode)]
 pub struct DiskHealth {
+    #[n(0)]
     pub speed: Speed,
     /// A flush takes at least 2^level ms. 0 while the speed is normal.
+    #[n(1)]
     pub level: u8,
+    #[n(2)]
     pub room: Room,
 }
 
+/// The directories of one broker that are not healthy.
+pub type DiskReports = Vec<(DirectoryId, DiskHealth)>;
+
 impl DiskHealth {
-    fn code(self) -> u16 {
-        (self.speed as u16) << 12 | (self.room as u16) << 8 | u16::from(self.level)
-    }
-
-    /// Unknown codes from a later release are treated as healthy.
-    fn from_code(code: u16) -> Self {
-        Self {
-            speed: match code >> 12 {
-                1 => Speed::Slow,
-                2 => Speed::Recovering,
-                3 => Speed::Stalled,
-                _ => Speed::Normal,
-            },
-            room: match code >> 8 & 0xf {
-                1 => Room::Low,
-                2 => Room::Exhausted,
-                _ => Room::Enough,
-            },
-            level: code.to_be_bytes()[1],
-        }
-    }
-
     /// The directory's health, as the broker last reported it.
     pub(crate) fn of_directory(broker: &BrokerRegistration, directory: DirectoryId) -> Self {
-        let mut entries = broker.cordoned_directories.iter();
-        let reported = entries.find_map(|entry| decode(*entry, directory));
-        reported.unwrap_or_default()
+        let mut reports = broker.disk_health.iter();
+        let reported = reports.find(|(id, _)| *id == directory);
+        reported.map(|(_, health)| *health).unwrap_or_default()
     }
 
     fn of_replica(image: &MetadataImage, state: &PartitionState, node: NodeId) -> Self {
         let broker = image.broker(node);
-        let Some(broker) = broker.filter(|broker| !broker.cordoned_directories.is_empty()) else {
+        let Some(broker) = broker.filter(|broker| !broker.disk_health.is_empty()) else {
             return Self::default();
         };
         match broker.directories.as_slice() {
@@ -143,30 +133,22 @@ impl DiskHealth {
     }
 }
 
-/// The id is rotated, so that directories whose ids differ only in their last bits get distinct entries.
-fn marked(directory: DirectoryId) -> u128 {
-    directory.0.as_u128().rotate_left(16) ^ MARK
-}
-
-fn decode(entry: DirectoryId, directory: DirectoryId) -> Option<DiskHealth> {
-    let code = entry.0.as_u128() ^ marked(directory);
-    u16::try_from(code).ok().map(DiskHealth::from_code)
-}
-
-/// The entries of `cordoned_directories` that report these directories.
-pub fn encode(all: impl IntoIterator<Item = (DirectoryId, DiskHealth)>) -> Vec<DirectoryId> {
-    let unhealthy = all
-        .into_iter()
-        .filter(|(_, health)| *health != DiskHealth::default());
-    let entries =
-        unhealthy.map(|(directory, health)| marked(directory) ^ u128::from(health.code()));
-    entries.map(|id| DirectoryId(Uuid::from_u128(id))).collect()
+/// Omits the healthy directories.
+pub fn unhealthy(all: impl IntoIterator<Item = (DirectoryId, DiskHealth)>) -> DiskReports {
+    let all = all.into_iter();
+    all.filter(|(_, health)| *health != DiskHealth::default())
+        .collect()
 }
 
 /// The command that replaces a broker's cordoned directories and reports.
-pub fn report(broker: &BrokerRegistration, entries: Vec<DirectoryId>) -> Command {
+pub fn report(
+    broker: &BrokerRegistration,
+    cordoned: Vec<DirectoryId>,
+    reports: DiskReports,
+) -> Command {
     Command::ChangeBroker(ChangeBroker {
-        cordoned_directories: Some(entries),
+        cordoned_directories: Some(cordoned),
+        disk_health: Some(reports),
         ..ChangeBroker::new(broker.id, broker.epoch)
     })
 }
@@ -179,7 +161,7 @@ fn directories(broker: &BrokerRegistration) -> impl Iterator<Item = DiskHealth> 
 /// Whether a report can affect any partition. Does not look at partitions.
 pub fn any_impaired(image: &MetadataImage) -> bool {
     let active = image.brokers().filter(|broker| broker.is_active());
-    let mut reported = active.filter(|broker| !broker.cordoned_directories.is_empty());
+    let mut reported = active.filter(|broker| !broker.disk_health.is_empty());
     reported.any(|broker| directories(broker).any(DiskHealth::is_impaired))
 }
 

@@ -108,8 +108,10 @@ pub(crate) fn depends_on(record: &Record) -> bool {
         Record::RegisterBroker(_) | Record::BrokerChange(_) | Record::UnregisterBroker(_) => true,
         Record::Security(SecurityRecord::Acl(_) | SecurityRecord::RemoveAcl(_)) => true,
         Record::Config(config) if config.resource_type == ConfigResourceType::Broker => {
-            let key = config.key.as_str();
-            RECORDS.contains(&key) || cluster_options::reads(key) || scope::of(key) != Scope::Node
+            scope::of(&config.key) != Scope::Node
+        }
+        Record::Service(key, _) => {
+            RECORDS.contains(&key.name.as_str()) || cluster_options::reads(&key.name)
         }
         _ => false,
     }

@@ -7,7 +7,7 @@ use minicbor::{Decode, Encode};
 
 use crate::command::Command;
 use crate::image::MetadataImage;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use dohle_base::types::NodeId;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -22,8 +22,6 @@ impl ServiceRecord for ControllerKey {
     const NAME: &'static str = "controller.key";
     type Key = ();
 }
-
-impl OpaqueRecord for ControllerKey {}
 
 impl ControllerKey {
     pub fn of(image: &MetadataImage, active_controller: NodeId) -> Option<Self> {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use super::releases::{self, FEATURE, NEWEST};
 use crate::Settings;
 use crate::command::{ApiError, FeatureUpdate, FormatCluster, UpdateFeatures};
 use crate::image::MetadataImage;
@@ -41,7 +42,7 @@ const METADATA_CHANGES: [i16; 12] = [7, 8, 11, 13, 14, 15, 17, 23, 30, 32, 33, 3
 const DEPENDENCIES: [(&str, i16, &str, i16); 1] =
     [(ELIGIBLE_LEADER_REPLICAS, 1, METADATA_VERSION, 23)];
 
-const UPGRADE: i8 = 1;
+pub const UPGRADE: i8 = 1;
 const SAFE_DOWNGRADE: i8 = 2;
 const UNSAFE_DOWNGRADE: i8 = 3;
 
@@ -80,6 +81,7 @@ pub fn format(
         cluster_id: command.cluster_id.clone(),
         founding: command.founding,
     })];
+    records.extend(command.format.map(Record::Format));
     let features = command.features.iter().cloned();
     records.extend(features.map(Record::FeatureLevel));
     let mut features = command.features.iter();
@@ -99,7 +101,10 @@ pub fn update(
     let updates = command.updates.iter();
     proposed.extend(updates.map(|update| (update.name.as_str(), update.level)));
     let mut levels = Vec::new();
-    for update in &command.updates {
+    let is_format = |update: &&FeatureUpdate| {
+        update.name == FEATURE && u32::try_from(update.level) == Ok(NEWEST)
+    };
+    for update in command.updates.iter().filter(|update| !is_format(update)) {
         let check = check_update(image, update, &proposed, settings);
         check.map_err(|reason| {
             let of_all =
@@ -113,6 +118,12 @@ pub fn update(
                 level: update.level,
             }));
         }
+    }
+    if releases::is_finishing(image, &command.updates) {
+        if let Some(broker) = image.outdated_broker() {
+            return Err(releases::not_upgraded(broker, false));
+        }
+        levels.push(Record::Format(NEWEST));
     }
     if command.validate_only {
         return Ok(Vec::new());
@@ -268,6 +279,7 @@ mod tests {
         let mut image = MetadataImage::default();
         let command = FormatCluster {
             founding: None,
+            format: Some(NEWEST),
             cluster_id: "MkU3OEVBNTcwNTJENDM2Qg".into(),
             features: of_a_new_cluster(),
         };

@@ -7,7 +7,7 @@
 use crate::brokers;
 use crate::command::{AllocateProducerIds, ApiError, ProducerIdBlock};
 use crate::image::MetadataImage;
-use crate::records::{ConfigRecord, ConfigResourceType, ProducerIdsRecord, Record};
+use crate::records::{ProducerIdsRecord, Record};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::ProducerId;
 
@@ -51,28 +51,11 @@ pub fn advance_to(image: &MetadataImage, next: ProducerId) -> Option<Record> {
     }))
 }
 
-/// The lowest id that is not retired is stored as a config of a pseudo-broker with this name, which no client can address.
-const FLOOR: &str = "producer.id.floor";
-
-pub(crate) fn floor_record(floor: i64) -> Record {
-    Record::config(ConfigResourceType::Broker, FLOOR, FLOOR, floor.to_string())
-}
-
-impl MetadataImage {
-    /// Returns `None` if the record does not set the producer id floor.
-    pub(crate) fn replay_producer_id_floor(&mut self, record: &ConfigRecord) -> Option<()> {
-        let is_own = record.resource_type == ConfigResourceType::Broker
-            && record.resource_name.as_str() == FLOOR;
-        self.producer_id_floor = record.value.as_deref().filter(|_| is_own)?.parse().ok()?;
-        Some(())
-    }
-}
-
 /// Retires the ids that have been issued, and skips ahead so that later ids supersede them.
 pub fn retire_issued(image: &MetadataImage) -> Vec<Record> {
     let floor = image.next_producer_id().0;
     let skip = skip_ahead(image, 0).filter(|_| floor > 0);
-    skip.map_or_else(Vec::new, |skip| vec![floor_record(floor), skip])
+    skip.map_or_else(Vec::new, |skip| vec![Record::ProducerIdFloor(floor), skip])
 }
 
 /// Whether `id` must no longer be used, because it is retired or lies in the range that other clusters use.

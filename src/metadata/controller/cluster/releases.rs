@@ -1,39 +1,101 @@
-//! The metadata format, which tells the kinds of commands and records that a node can read.
+//! The metadata format, which tells the kinds of commands and records that a node can read, and the step that finishes an upgrade.
 //!
-//! A node skips unknown fields, but cannot read unknown kinds. Each broker therefore registers its format, and a new kind may be used only if
-//! `cluster_format` has reached the format that adds it.
+//! A node skips unknown fields, but cannot read unknown kinds. An upgraded cluster therefore keeps its format until the operator finishes the
+//! upgrade, with UpdateFeatures.
 
+use crate::command::{ApiError, FeatureUpdate};
+use crate::features::{METADATA_VERSION, UPGRADE};
 use crate::image::MetadataImage;
+use dohle_base::cluster_format::ClusterFormat;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::NodeId;
 
-/// The format that every running node can read. A registration with a lower one belongs to a process that has stopped.
+/// The format of `ClusterFormat::Previous`, which every running node can read.
 pub(crate) const OLDEST: u32 = 11;
-/// The newest format that this node can read.
-pub const NEWEST: u32 = 11;
+/// The format of `ClusterFormat::Current`.
+pub const NEWEST: u32 = 12;
+/// The name under which UpdateFeatures can raise the format alone. It is no finalized feature, because Kafka has none of this name.
+pub const FEATURE: &str = "dohle.format";
 
 impl MetadataImage {
-    /// The newest format that every broker can read. A dedicated controller has no registration, and announces its format to its peers instead.
-    pub fn cluster_format(&self) -> u32 {
-        let formats = self.brokers().map(|broker| broker.reads.max(OLDEST));
-        formats.min().unwrap_or(OLDEST)
+    pub fn format(&self) -> ClusterFormat {
+        self.format
     }
+
+    /// A registered broker that cannot read the newest format, whether or not it is running.
+    pub fn outdated_broker(&self) -> Option<NodeId> {
+        let mut brokers = self.brokers();
+        brokers.find(|it| it.reads < NEWEST).map(|it| it.id)
+    }
+}
+
+/// Whether these updates ask to finish an upgrade. Kafka's operators finish theirs with `metadata.version`.
+pub fn is_finishing(image: &MetadataImage, updates: &[FeatureUpdate]) -> bool {
+    let finishes = |update: &FeatureUpdate| {
+        [FEATURE, METADATA_VERSION].contains(&update.name.as_str())
+            && update.upgrade_type == UPGRADE
+    };
+    image.format() == ClusterFormat::Previous && updates.iter().any(finishes)
+}
+
+/// The error for a node that prevents the end of an upgrade. `is_absent` means that its release is not known.
+pub fn not_upgraded(node: NodeId, is_absent: bool) -> ApiError {
+    let reason = match is_absent {
+        true => format!("voter {node} is not connected. Start it with this release, or remove it"),
+        false => {
+            format!("node {node} has not been upgraded. Start it with this release, or remove it")
+        }
+    };
+    let message = format!("The upgrade cannot be finished, because {reason}.");
+    ApiError::new(ErrorCode::InvalidUpdateVersion, message)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, RegisterBroker};
-    use crate::testing::{cluster_of, registration, run};
+    use crate::command::{Command, RegisterBroker, Reply, UpdateFeatures};
+    use crate::testing::{cluster_of, registration, restarted, run};
+
+    fn update(name: &str, level: i16, validate_only: bool) -> Command {
+        let update = FeatureUpdate {
+            name: name.to_owned(),
+            level,
+            upgrade_type: UPGRADE,
+        };
+        Command::UpdateFeatures(UpdateFeatures {
+            updates: vec![update],
+            validate_only,
+        })
+    }
 
     #[test]
-    fn the_cluster_format_is_the_lowest_that_a_running_broker_can_have() {
-        let mut image = cluster_of(&[]);
-        for (id, reads, expected) in [(1, Some(13), 13), (2, Some(12), 12), (3, None, OLDEST)] {
-            let broker = RegisterBroker {
-                reads,
-                ..registration(id, None)
+    fn an_upgrade_is_finished_only_after_the_last_broker() {
+        for (name, level) in [(FEATURE, 12), (METADATA_VERSION, 33)] {
+            let mut image = cluster_of(&[(1, None)]);
+            assert_eq!(image.format(), ClusterFormat::Current);
+            image.format = ClusterFormat::Previous;
+            let old = RegisterBroker {
+                reads: Some(OLDEST),
+                ..registration(2, None)
             };
-            run(&mut image, Command::RegisterBroker(broker));
-            assert_eq!(image.cluster_format(), expected);
+            let directories = old.directories.clone();
+            run(&mut image, Command::RegisterBroker(old));
+            let rejected = Reply::UpdateFeatures(Err(not_upgraded(NodeId(2), false)));
+            assert_eq!(run(&mut image, update(name, level, true)), rejected);
+            assert_eq!(run(&mut image, update(name, level, false)), rejected);
+
+            restarted(&mut image, 2, directories);
+            let done = Reply::UpdateFeatures(Ok(()));
+            assert_eq!(run(&mut image, update(name, level, true)), done);
+            assert_ne!(run(&mut image, update(FEATURE, 13, false)), done);
+            assert_eq!(image.format(), ClusterFormat::Previous);
+            for _ in 0..2 {
+                assert_eq!(run(&mut image, update(name, level, false)), done);
+                assert_eq!(image.format(), ClusterFormat::Current);
+            }
+            assert_eq!(image.feature(FEATURE), 0);
+            let loaded = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied());
+            assert_eq!(loaded.unwrap(), image);
         }
     }
 }

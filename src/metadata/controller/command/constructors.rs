@@ -76,6 +76,7 @@ impl ChangeBroker {
             offline_directories: None,
             cordoned_directories: None,
             gone_with: None,
+            disk_health: None,
         }
     }
 

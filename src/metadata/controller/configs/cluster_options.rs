@@ -18,7 +18,7 @@ use super::static_options::StaticOptions;
 use crate::command::Command;
 use crate::image::MetadataImage;
 use crate::records::ConfigResourceType;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use dohle_base::config::AuthorizerClass;
 use dohle_base::config::scope::{self, ALLOW_EVERYONE, AUTHORIZER, Values};
 use dohle_base::config::service_options::OptionValue as _;
@@ -32,8 +32,6 @@ impl ServiceRecord for StoredOptions {
     const NAME: &'static str = "cluster.options";
     type Key = ();
 }
-
-impl OpaqueRecord for StoredOptions {}
 
 impl StoredOptions {
     pub fn of(image: &MetadataImage) -> Option<Self> {

@@ -14,7 +14,7 @@ use crate::image::MetadataImage;
 use crate::image::topic_image::TopicImage;
 use crate::records::ConfigResourceType::{Group, Topic};
 use crate::records::Record;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use crate::recovery::restore::follows_restore;
 use dohle_base::config::schema_options::WRITABLE;
 use dohle_base::config::topic_defaults::is_unknown_to_kafka;
@@ -59,8 +59,6 @@ impl ServiceRecord for TopicDefaults {
     const NAME: &'static str = "topic.defaults";
     type Key = TopicId;
 }
-
-impl OpaqueRecord for TopicDefaults {}
 
 impl TopicDefaults {
     /// Empty if the topic does not exist.

@@ -14,7 +14,7 @@ use crate::command::Command;
 use crate::deleted_topics::{GRACE_OPTION, backup_period_ms};
 use crate::image::{BrokerRegistration, MetadataImage};
 use crate::kept_topics::DELETION_GRACE_OPTION;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use crate::vetting::probation::Probation;
 use dohle_base::config::scope::{self, STORE, Scope, Values};
 use dohle_base::config::table_options::WAREHOUSE_URL;
@@ -83,8 +83,6 @@ macro_rules! records {
             const NAME: &'static str = $name;
             type Key = NodeId;
         }
-
-        impl OpaqueRecord for $record {}
     )*};
 }
 
@@ -95,7 +93,7 @@ records! {
     GracePeriod = "transient.grace.period"
 }
 
-fn stored<R: OpaqueRecord<Key = NodeId>>(image: &MetadataImage, id: NodeId) -> Option<R> {
+fn stored<R: ServiceRecord<Key = NodeId>>(image: &MetadataImage, id: NodeId) -> Option<R> {
     image.service_record(&id).ok()?
 }
 
@@ -173,7 +171,7 @@ pub(super) fn commands(
     own: &StaticOptions,
     is_broker: bool,
 ) -> Vec<Command> {
-    fn replace<R: OpaqueRecord<Key = NodeId> + PartialEq>(
+    fn replace<R: ServiceRecord<Key = NodeId> + PartialEq>(
         image: &MetadataImage,
         id: NodeId,
         new: Option<&R>,

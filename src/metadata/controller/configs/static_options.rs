@@ -9,7 +9,7 @@ use super::cluster_options::{self, dynamic};
 use super::previous_release;
 use crate::command::Command;
 use crate::image::{BrokerRegistration, MetadataImage};
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use dohle_base::config::scope::{self, AUTHORIZER, RETENTION_MS, Safer, Values};
 use dohle_base::config::{BrokerConfig, ConfigOverrides};
 use dohle_base::types::NodeId;
@@ -37,8 +37,6 @@ impl ServiceRecord for StaticOptions {
     type Key = NodeId;
 }
 
-impl OpaqueRecord for StaticOptions {}
-
 impl StaticOptions {
     pub(super) fn is_of(&self, broker: &BrokerRegistration) -> bool {
         self.process == broker.incarnation.as_u64_pair().1
@@ -64,8 +62,6 @@ impl ServiceRecord for LastRole {
     const NAME: &'static str = "node.options";
     type Key = NodeId;
 }
-
-impl OpaqueRecord for LastRole {}
 
 /// The static options of this process.
 #[derive(Debug, Clone)]

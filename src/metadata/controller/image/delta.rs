@@ -7,8 +7,8 @@ use std::sync::Arc;
 use crate::image::MetadataImage;
 use crate::image::topic_image::{PartitionState, TopicImage};
 use crate::records::ConfigResourceType;
-use crate::records::services::OpaqueRecords;
-use crate::tiers::TierHead;
+use crate::records::services::{ServiceKey, ServiceRecords};
+use crate::tiers::TierKey;
 use dohle_base::cold::CollectMap;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
@@ -37,8 +37,10 @@ impl ConfigResource {
 pub struct MetadataDelta {
     pub topics: BTreeMap<TopicId, TopicDelta>,
     pub configs: BTreeSet<ConfigResource>,
+    pub services: BTreeSet<ServiceKey>,
+    pub tiers: BTreeSet<TierKey>,
     pub brokers: BTreeSet<NodeId>,
-    /// A finalized feature changed.
+    /// A finalized feature or the format changed.
     pub features: bool,
     /// Partitions that got a leader which may lack records.
     pub unclean: BTreeSet<(TopicId, PartitionId)>,
@@ -63,15 +65,15 @@ fn shows_unclean_election(before: &PartitionState, after: &PartitionState) -> bo
 impl MetadataDelta {
     /// The delta from an empty image to this one, which a node applies at startup.
     pub fn whole(image: &MetadataImage) -> Self {
-        let records = image
-            .opaque_records
-            .changes_since(&OpaqueRecords::default());
+        let none = ServiceRecords::default();
         Self {
             topics: image
                 .topics()
                 .map(|topic| (topic.id, TopicDelta::Created))
                 .collect_map(),
-            configs: image.configured_resources().chain(records).collect_set(),
+            configs: image.configured_resources().collect_set(),
+            services: image.services.changes_since(&none).collect_set(),
+            tiers: BTreeSet::new(),
             brokers: image.brokers().map(|broker| broker.id).collect(),
             features: image.features().next().is_some(),
             unclean: BTreeSet::new(),
@@ -81,7 +83,7 @@ impl MetadataDelta {
     /// Computes the delta by comparing two images, for when a snapshot has replaced the changes between them.
     pub fn between(before: &MetadataImage, after: &MetadataImage) -> Self {
         let mut delta = Self {
-            features: !before.features().eq(after.features()),
+            features: !before.features().eq(after.features()) || before.format != after.format,
             ..Self::default()
         };
         for topic in before.topics() {
@@ -115,12 +117,10 @@ impl MetadataDelta {
             before.configs(*kind, name) != after.configs(*kind, name)
         };
         delta.configs = resources.filter(overrides_differ).collect();
-        delta
-            .configs
-            .extend(after.opaque_records.changes_since(&before.opaque_records));
+        delta.services = after.services.changes_since(&before.services).collect_set();
         for (key, _) in before.tiers().chain(after.tiers()) {
             if before.tier(key) != after.tier(key) {
-                delta.on_service_record::<TierHead>(&key);
+                delta.tiers.insert(key);
             }
         }
         if before.has_acls() != after.has_acls() {
@@ -144,12 +144,19 @@ impl MetadataDelta {
         let Self {
             topics,
             configs,
+            services,
+            tiers,
             brokers,
             features,
             // Ignore `unclean`, because its partitions are also in `topics`.
             unclean: _,
         } = self;
-        topics.is_empty() && configs.is_empty() && brokers.is_empty() && !features
+        topics.is_empty()
+            && configs.is_empty()
+            && services.is_empty()
+            && tiers.is_empty()
+            && brokers.is_empty()
+            && !features
     }
 
     pub(crate) fn on_topic_created(&mut self, id: TopicId) {

@@ -12,8 +12,11 @@ use crate::image::delta::{ConfigResource, MetadataDelta};
 use crate::image::topic_image::{PartitionState, TopicImage};
 use crate::image::{AppliedRequest, BrokerRegistration, MetadataImage, entry_sizes, unified};
 use crate::links::LinkRecord;
+use crate::migrate::records::take_disk_reports;
 use crate::partitions::quorum::QuorumSet;
 use crate::records::*;
+use crate::releases;
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::config::ConfigOverrides;
 use dohle_base::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid};
 
@@ -40,6 +43,8 @@ pub enum ReplayError {
     AppliedTwice(NodeId, u64),
     #[error("log levels are not part of the metadata")]
     NotAResource,
+    #[error("the records have metadata format {0}, and were written by a newer version")]
+    Format(u32),
 }
 
 impl MetadataImage {
@@ -102,6 +107,36 @@ impl MetadataImage {
             Record::Config(record) => self.replay_config(record, delta),
             Record::ProducerIds(record) => self.replay_producer_ids(record),
             Record::Request(record) => self.replay_request(record),
+            Record::Format(format) if *format != releases::NEWEST => {
+                Err(ReplayError::Format(*format))
+            }
+            Record::Format(_) => {
+                (self.format, delta.features) = (ClusterFormat::Current, true);
+                Ok(())
+            }
+            Record::Tier(key, head) => {
+                match head {
+                    Some(head) => self.tiers.insert(*key, Arc::new(head.clone())),
+                    None => self.tiers.remove(key),
+                };
+                delta.tiers.insert(*key);
+                Ok(())
+            }
+            Record::QuorumSet(key, set) => self.replay_quorum_set(*key, set.clone(), delta),
+            // The delta omits the change, so that an ownership heartbeat wakes no task.
+            Record::Ownership(ownership) => {
+                self.ownership = Arc::new((**ownership).clone());
+                Ok(())
+            }
+            Record::ProducerIdFloor(floor) => {
+                self.producer_id_floor = *floor;
+                Ok(())
+            }
+            Record::Service(key, value) => {
+                self.services.replay(key, value.as_ref());
+                delta.services.insert(key.clone());
+                Ok(())
+            }
             Record::Security(record) => {
                 let had_acls = self.has_acls();
                 self.security.replay(record);
@@ -178,7 +213,11 @@ impl MetadataImage {
             process_key,
             ensemble_certificate,
             lease_ms,
+            disk_health,
         } = record.clone();
+        let mut cordoned_directories = cordoned_directories.unwrap_or_default();
+        let disk_health = disk_health
+            .unwrap_or_else(|| take_disk_reports(&mut cordoned_directories, &directories));
         let registration = BrokerRegistration {
             id,
             incarnation,
@@ -189,7 +228,8 @@ impl MetadataImage {
             in_controlled_shutdown,
             features,
             directories,
-            cordoned_directories: cordoned_directories.unwrap_or_default(),
+            cordoned_directories,
+            disk_health,
             draining: draining.unwrap_or(false),
             unsettled: unsettled.unwrap_or(false),
             observes: observes.unwrap_or(false),
@@ -226,7 +266,12 @@ impl MetadataImage {
         }
         if let Some(cordoned) = &record.cordoned_directories {
             broker.cordoned_directories.clone_from(cordoned);
+            broker.disk_health = record.disk_health.clone().unwrap_or_else(|| {
+                take_disk_reports(&mut broker.cordoned_directories, &broker.directories)
+            });
         }
+        let online = &broker.directories;
+        broker.disk_health.retain(|(id, _)| online.contains(id));
         if let Some(draining) = record.draining {
             broker.draining = draining;
         }
@@ -309,7 +354,7 @@ impl MetadataImage {
         Ok(())
     }
 
-    pub(crate) fn replay_quorum_set(
+    fn replay_quorum_set(
         &mut self,
         (id, index): (TopicId, PartitionId),
         set: Option<QuorumSet>,
@@ -369,10 +414,8 @@ impl MetadataImage {
         delta: &mut MetadataDelta,
     ) -> Result<(), ReplayError> {
         let kind = record.resource_type;
-        if self.replay_service_record(record, delta)?
-            || self.replay_producer_id_floor(record).is_some()
-        {
-            return Ok(());
+        if kind == ConfigResourceType::BrokerLogger {
+            return Err(ReplayError::NotAResource);
         }
         let name = record.resource_name.as_str();
         let [before, after] = [

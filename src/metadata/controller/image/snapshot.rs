@@ -7,9 +7,10 @@ use minicbor::encode::Encoder;
 use crate::image::MetadataImage;
 use crate::image::delta::MetadataDelta;
 use crate::image::replay::ReplayError;
-use crate::partitions::quorum::QuorumSet;
-use crate::records::services::ServiceRecord;
+use crate::previous_release::stored_record;
 use crate::records::*;
+use crate::{migrate, releases};
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::types::{ProducerId, Zxid};
 
 /// Why bytes cannot be loaded as metadata records.
@@ -24,10 +25,10 @@ pub enum RecordsError {
 }
 
 /// Appends the payload of a proposal to `into`.
-pub fn encode_records(records: &[Record], into: &mut Vec<u8>) {
+pub fn encode_records(records: &[Record], format: ClusterFormat, into: &mut Vec<u8>) {
     let mut encoder = Encoder::new(into);
     for record in records {
-        write(&mut encoder, record);
+        write(&mut encoder, &stored_record(record, format));
     }
 }
 
@@ -35,7 +36,7 @@ pub fn decode_records(bytes: &[u8]) -> Result<Vec<Record>, RecordsError> {
     let mut decoder = Decoder::new(bytes);
     let mut records = Vec::new();
     while decoder.position() < bytes.len() {
-        records.push(decoder.decode()?);
+        records.push(migrate::records::record(decoder.decode()?));
     }
     Ok(records)
 }
@@ -52,7 +53,7 @@ impl MetadataImage {
     pub fn to_snapshot(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(1024 + 48 * self.partition_count());
         let mut encoder = Encoder::new(&mut bytes);
-        self.for_each_record(|record| write(&mut encoder, &record));
+        self.for_each_record(|record| write(&mut encoder, &stored_record(&record, self.format)));
         bytes
     }
 
@@ -62,7 +63,7 @@ impl MetadataImage {
         let mut delta = MetadataDelta::default();
         let mut decoder = Decoder::new(bytes);
         while decoder.position() < bytes.len() {
-            let record: Record = decoder.decode()?;
+            let record = migrate::records::record(decoder.decode()?);
             image.replay(applied, &record, &mut delta)?;
         }
         image.applied = applied;
@@ -70,6 +71,9 @@ impl MetadataImage {
     }
 
     fn for_each_record(&self, mut write: impl FnMut(Record)) {
+        if self.format == ClusterFormat::Current {
+            write(Record::Format(releases::NEWEST));
+        }
         if let Some(cluster_id) = &self.cluster_id {
             let cluster_id = cluster_id.to_string();
             write(Record::Cluster(ClusterRecord {
@@ -102,6 +106,7 @@ impl MetadataImage {
                 process_key: broker.process_key.clone(),
                 ensemble_certificate: broker.ensemble_certificate.clone(),
                 lease_ms: broker.lease_ms,
+                disk_health: Some(broker.disk_health.clone()),
             }));
         }
         for topic in self.topics() {
@@ -112,7 +117,7 @@ impl MetadataImage {
             for (index, partition) in topic.partitions() {
                 write(Record::Partition(partition.to_record(topic.id, index)));
                 if let Some(set) = partition.quorum() {
-                    write(QuorumSet::to_record(&(topic.id, index), Some(set)));
+                    write(Record::QuorumSet((topic.id, index), Some(set.clone())));
                 }
             }
         }
@@ -138,9 +143,7 @@ impl MetadataImage {
             write(self.ownership().record());
         }
         if self.producer_id_floor > 0 {
-            write(crate::cluster::producer_ids::floor_record(
-                self.producer_id_floor,
-            ));
+            write(Record::ProducerIdFloor(self.producer_id_floor));
         }
         for (key, head) in self.tiers() {
             write(crate::tiers::record(key, Some(head)));

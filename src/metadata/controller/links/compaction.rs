@@ -4,7 +4,7 @@ use minicbor::{Decode, Encode};
 
 use crate::image::MetadataImage;
 use crate::image::topic_image::TopicImage;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use crate::records::{ConfigResourceType, Record};
 use dohle_base::types::{Offset, PartitionId, TopicId};
 
@@ -41,8 +41,6 @@ impl ServiceRecord for CompactedAhead {
     const NAME: &'static str = "link.compaction";
     type Key = (TopicId, PartitionId);
 }
-
-impl OpaqueRecord for CompactedAhead {}
 
 impl CompactedAhead {
     pub fn with_verdict(self, verdict: Tombstones) -> Self {

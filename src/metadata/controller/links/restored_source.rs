@@ -6,7 +6,6 @@ use super::{LinkRecord, Trouble, mirrored};
 use crate::command::{ApiError, Command};
 use crate::image::MetadataImage;
 use crate::records::Record;
-use crate::records::services::{ServiceRecord, command_for};
 use dohle_base::types::TopicId;
 
 /// The sender has checked that the source topic `to` has all the batches that were mirrored from `from`.
@@ -20,15 +19,10 @@ pub struct FollowRestore {
     pub to: TopicId,
 }
 
-impl ServiceRecord for FollowRestore {
-    const NAME: &'static str = "link.follow.command";
-    type Key = TopicId;
-}
-
 impl FollowRestore {
     /// The controller replies with `Reply::Done`.
     pub fn to_command(&self) -> Command {
-        command_for::<Self>(&self.from, self)
+        Command::FollowRestore(self.clone())
     }
 
     pub(crate) fn decide(&self, image: &MetadataImage) -> Result<Vec<Record>, ApiError> {

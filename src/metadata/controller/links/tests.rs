@@ -240,7 +240,7 @@ fn a_recreated_topic_has_another_id() {
 
 #[test]
 fn a_topic_that_is_copied_back_has_another_id() {
-    use crate::records::{RemoveTopicRecord, services::ServiceRecord as _};
+    use crate::records::RemoveTopicRecord;
     use crate::tiers::TierHead;
     let mut original = cluster_of(&[(1, None)]);
     make(&mut original, vec![topic("orders", 1, 1)]);
@@ -276,7 +276,7 @@ fn a_topic_that_is_copied_back_has_another_id() {
     let head = TierHead::new("d/".to_owned(), 1, Offset(9));
     crate::testing::commit(
         &mut original,
-        &[TierHead::to_record(&(id, PartitionId(3)), Some(&head))],
+        &[Record::Tier((id, PartitionId(3)), Some(head.clone()))],
     );
     assert!(!keeps_id(&original, id, 0));
 }

@@ -15,7 +15,6 @@ use crate::image::MetadataImage;
 use crate::image::topic_image::PartitionState;
 use crate::partitions::partition_change::{Election, PartitionChange, Rules};
 use crate::partitions::quorum::{MIN_MEMBERS, QuorumChange, QuorumSet};
-use crate::records::services::ServiceRecord;
 use crate::records::{PartitionChangeRecord, Record};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
@@ -55,7 +54,7 @@ pub fn alter(
                 let members = state.isr.clone();
                 let set =
                     (quorum == Some(QuorumChange::Replace)).then_some(QuorumSet { members, term });
-                records.push(QuorumSet::to_record(&key, set.as_ref()));
+                records.push(Record::QuorumSet(key, set.clone()));
                 state.set_quorum(set);
             }
             altered.insert(key, state.clone());

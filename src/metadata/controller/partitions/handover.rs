@@ -10,7 +10,6 @@ use minicbor::{Decode, Encode};
 use crate::brokers::disk_health;
 use crate::command::Command;
 use crate::image::MetadataImage;
-use crate::partitions::quorum::AlterQuorum;
 use crate::records::Record;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
 
@@ -42,10 +41,11 @@ pub fn is_planned(command: &Command) -> bool {
         | Command::AlterReassignments(_)
         | Command::UnregisterBroker(_)
         // AlterPartition can replace the leader, because the last replica to join the ISR completes a reassignment.
-        | Command::AlterPartition(_) => true,
+        | Command::AlterPartition(_)
+        | Command::AlterQuorum(_) => true,
         Command::RebalanceLeaders(most) => *most > 0,
         Command::ChangeBroker(change) => change.in_controlled_shutdown == Some(true),
-        _ => AlterQuorum::of(command).is_some(),
+        _ => false,
     }
 }
 
@@ -60,7 +60,10 @@ pub fn check_drained(
     records: &mut Vec<Record>,
     drained: &BTreeSet<LeadershipTerm>,
 ) -> Result<(), TermsByLeader> {
-    let unwrapped = AlterQuorum::of(command).map(|command| Command::AlterPartition(command.alter));
+    let unwrapped = match command {
+        Command::AlterQuorum(command) => Some(Command::AlterPartition(command.alter.clone())),
+        _ => None,
+    };
     let command = unwrapped.as_ref().unwrap_or(command);
     let ending = |record: &Record| ending_term(image, command, record);
     let (mut undrained, mut ends_drained) = (TermsByLeader::new(), false);

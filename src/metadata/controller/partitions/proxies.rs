@@ -10,7 +10,7 @@ use minicbor::{Decode, Encode};
 use super::replay_on_scratch;
 use crate::image::topic_image::{PartitionState, TopicImage};
 use crate::image::{BrokerRegistration, MetadataImage};
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use crate::records::{ConfigResourceType, PartitionChangeRecord, Record};
 use dohle_base::cold::CollectMap;
 use dohle_base::config::transport_options::{self, ADDRESS_RANGES, TRANSPORT};
@@ -25,8 +25,6 @@ impl ServiceRecord for StaticRanges {
     const NAME: &'static str = "zone.ranges";
     type Key = String;
 }
-
-impl OpaqueRecord for StaticRanges {}
 
 impl StaticRanges {
     /// The first record also applies to brokers that have none.
@@ -116,9 +114,10 @@ fn affected(image: &MetadataImage, records: &[Record]) -> BTreeSet<(TopicId, Par
             }
             Record::Config(config) => match config.key.as_str() {
                 TRANSPORT => topics.extend(image.topic(&config.resource_name)),
-                ADDRESS_RANGES | StaticRanges::NAME => changes_brokers = true,
+                ADDRESS_RANGES => changes_brokers = true,
                 _ => {}
             },
+            Record::Service(key, _) if key.name == StaticRanges::NAME => changes_brokers = true,
             Record::RegisterBroker(_) | Record::BrokerChange(_) | Record::UnregisterBroker(_) => {
                 changes_brokers = true
             }

@@ -11,9 +11,8 @@ use crate::command::{AlterPartition, Command};
 use crate::image::MetadataImage;
 use crate::image::node_list::NodeList;
 use crate::partitions::reassignment;
-use crate::records::services::{ServiceRecord, command_for};
 use crate::records::{PartitionChangeRecord, Record};
-use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
+use dohle_base::types::{LeaderEpoch, NodeId};
 
 /// Any two members together have every committed record.
 pub const MEMBERS_TO_CONFIRM: usize = 2;
@@ -27,11 +26,6 @@ pub struct QuorumSet {
     /// The leadership term whose leader requested the set. The leader of any later term is unconfirmed.
     #[n(1)]
     pub term: LeaderEpoch,
-}
-
-impl ServiceRecord for QuorumSet {
-    const NAME: &'static str = "quorum.set";
-    type Key = (TopicId, PartitionId);
 }
 
 /// Extends one entry of AlterPartition. An entry without it keeps the set, and may only shrink the ISR of a partition that has one.
@@ -62,7 +56,7 @@ impl AlterQuorum {
     /// The controller replies with `Reply::AlterPartition`.
     pub fn into_command(self) -> Command {
         match self.changes.iter().any(Option::is_some) {
-            true => command_for::<QuorumSet>(&(TopicId::ZERO, PartitionId(0)), &self),
+            true => Command::AlterQuorum(self),
             false => Command::AlterPartition(self.alter),
         }
     }
@@ -92,7 +86,7 @@ pub fn clear_for_standalone(image: &MetadataImage, survivor: NodeId) -> Vec<Reco
             let mut change = PartitionChangeRecord::new(topic.id, index);
             change.isr = Some(members.iter().copied().filter(stays).collect());
             records.push(Record::PartitionChange(change));
-            records.push(QuorumSet::to_record(&(topic.id, index), None));
+            records.push(Record::QuorumSet((topic.id, index), None));
         }
     }
     records

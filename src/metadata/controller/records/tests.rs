@@ -1,5 +1,6 @@
 use super::*;
 use crate::image::snapshot::{self, decode_records};
+use dohle_base::cluster_format::ClusterFormat;
 
 /// One of each kind, every field filled.
 fn every_kind() -> Vec<Record> {
@@ -61,6 +62,7 @@ fn every_kind() -> Vec<Record> {
             process_key: None,
             ensemble_certificate: None,
             lease_ms: None,
+            disk_health: None,
         }),
         Record::BrokerChange(BrokerChangeRecord {
             id: NodeId(1),
@@ -71,6 +73,7 @@ fn every_kind() -> Vec<Record> {
             cordoned_directories: None,
             draining: None,
             unsettled: None,
+            disk_health: None,
         }),
         Record::UnregisterBroker(UnregisterBrokerRecord {
             id: NodeId(1),
@@ -117,6 +120,7 @@ fn every_kind() -> Vec<Record> {
             cordoned_directories: Some(Vec::new()),
             draining: None,
             unsettled: None,
+            disk_health: None,
         }),
         Record::RegisterBroker(RegisterBrokerRecord {
             id: NodeId(1),
@@ -137,6 +141,7 @@ fn every_kind() -> Vec<Record> {
             process_key: None,
             ensemble_certificate: None,
             lease_ms: None,
+            disk_health: None,
         }),
         Record::Request(RequestRecord {
             node: NodeId(1),
@@ -144,11 +149,30 @@ fn every_kind() -> Vec<Record> {
             seq: 300,
             reply: Some(Reply::UnregisterBroker(Ok(()))),
         }),
+        Record::Format(12),
+        Record::Tier(
+            (TopicId(Uuid::from_u128(1)), PartitionId(3)),
+            Some(TierHead::new(
+                "d/".to_owned(),
+                1,
+                dohle_base::types::Offset(5),
+            )),
+        ),
+        Record::QuorumSet((TopicId(Uuid::from_u128(1)), PartitionId(3)), None),
+        Record::Ownership(Box::default()),
+        Record::ProducerIdFloor(9),
+        Record::Service(
+            ServiceKey {
+                name: "n".to_owned(),
+                key: "k".to_owned(),
+            },
+            Some(vec![7].into()),
+        ),
     ]
 }
 
 /// The encodings in existing logs. Never change a row, only extend it.
-const PINNED: [&str; 14] = [
+const PINNED: [&str; 20] = [
     "8200818163616263",
     "820181826166 07",
     "820281890150000000000000000000000000000000090581846 14c616819238403 61 72f5f481836166000281500000000000000000000000000000d0d1",
@@ -163,11 +187,17 @@ const PINNED: [&str; 14] = [
     "8203818601 05f6f6 81500000000000000000000000000000d0d1 80",
     "8202818a015000000000000000000000000000000009f680f6f4f480 81500000000000000000000000000000d0d1 81500000000000000000000000000000d0d1",
     "820b818401500000000000000000000000000000000919012c820381820080",
+    "820c810c",
+    "820d82 825000000000000000000000000000000001 03 8562642f0105f6f4",
+    "820e81 825000000000000000000000000000000001 03",
+    "820f81 89f6f60000a0f4f40000",
+    "82108109",
+    "821182 82616e616b 4107",
 ];
 
 fn encode_records(records: &[Record]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    snapshot::encode_records(records, &mut bytes);
+    snapshot::encode_records(records, ClusterFormat::Current, &mut bytes);
     bytes
 }
 
@@ -195,6 +225,12 @@ fn the_bytes_of_every_kind_are_pinned() {
             | Record::Config(_)
             | Record::ProducerIds(_)
             | Record::Request(_)
+            | Record::Format(_)
+            | Record::Tier(..)
+            | Record::QuorumSet(..)
+            | Record::Ownership(_)
+            | Record::ProducerIdFloor(_)
+            | Record::Service(..)
             | Record::Security(_)
             | Record::Link(_) => {}
         }

@@ -3,7 +3,7 @@
 use minicbor::{Decode, Encode};
 
 use crate::image::MetadataImage;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use dohle_base::types::{Offset, TopicId};
 
 /// A follower that has missed more restores of one topic needs an operator.
@@ -39,8 +39,6 @@ impl ServiceRecord for Lineage {
     const NAME: &'static str = "restored.from";
     type Key = TopicId;
 }
-
-impl OpaqueRecord for Lineage {}
 
 impl Lineage {
     pub fn of(image: &MetadataImage, topic: TopicId) -> Self {

@@ -79,7 +79,7 @@ pub fn hold_retention() -> Record {
 
 /// Whether a record describes the current processes, disks, placement or retention hold. A cluster that is restored from the bucket has its own.
 pub fn is_transient(record: &Record) -> bool {
-    const KEYS: [&str; 10] = [
+    const NAMES: [&str; 9] = [
         Capacity::NAME,
         ClaimedWarehouse::NAME,
         ClosedTopic::NAME,
@@ -90,9 +90,14 @@ pub fn is_transient(record: &Record) -> bool {
         ManualPlacement::NAME,
         StaticRanges::NAME,
         TableOwner::NAME,
-        retention_hold::OPTION,
     ];
-    matches!(record, Record::Config(config) if KEYS.contains(&config.key.as_str()) || config.key.starts_with(TRANSIENT_PREFIX))
+    match record {
+        Record::Config(config) => config.key.as_str() == retention_hold::OPTION,
+        Record::Service(key, _) => {
+            NAMES.contains(&key.name.as_str()) || key.name.starts_with(TRANSIENT_PREFIX)
+        }
+        _ => false,
+    }
 }
 
 impl MetadataImage {

@@ -222,6 +222,7 @@ impl Draft {
             process_key: None,
             ensemble_certificate: None,
             lease_ms: None,
+            disk_health: None,
         })]);
     }
 

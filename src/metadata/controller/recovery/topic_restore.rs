@@ -18,7 +18,7 @@ use crate::image::node_list::NodeList;
 use crate::image::topic_image::TopicImage;
 use crate::links;
 use crate::partitions::replay_on_scratch;
-use crate::records::services::{OpaqueRecord, RecordSwap, ServiceRecord, command_for};
+use crate::records::services::{RecordSwap, ServiceRecord};
 use crate::records::{PartitionRecord, Record};
 use crate::tiers::{self, TierHead};
 use crate::topics::deleted_topics::TopicDefinition;
@@ -40,8 +40,6 @@ impl ServiceRecord for ClosedTopic {
     type Key = TopicId;
 }
 
-impl OpaqueRecord for ClosedTopic {}
-
 impl ClosedTopic {
     pub fn of(image: &MetadataImage, topic: TopicId) -> Option<Self> {
         image.service_record(&topic).ok().flatten()
@@ -57,7 +55,7 @@ pub fn is_loading(image: &MetadataImage, topic: &TopicImage) -> bool {
     ClosedTopic::of(image, topic.id).is_some_and(|closed| closed.restore == topic.id)
 }
 
-#[derive(Debug, Clone, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct RestoreCommand {
     /// The id of the restored topic.
     #[n(0)]
@@ -69,7 +67,7 @@ pub struct RestoreCommand {
     pub swap: Option<RecordSwap>,
 }
 
-#[derive(Debug, Clone, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub enum RestoreStep {
     #[n(0)]
     Create {
@@ -156,15 +154,10 @@ impl Holders {
     }
 }
 
-impl ServiceRecord for RestoreCommand {
-    const NAME: &'static str = "topic.restore.command";
-    type Key = TopicId;
-}
-
 impl RestoreCommand {
     /// The controller replies with `Reply::Done`.
     pub fn to_command(&self) -> Command {
-        command_for::<Self>(&self.id, self)
+        Command::Restore(Box::new(self.clone()))
     }
 
     pub(crate) fn decide(

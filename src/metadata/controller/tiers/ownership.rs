@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use minicbor::{Decode, Encode};
 
 use crate::cluster::producer_ids;
-use crate::command::ApiError;
+use crate::command::{ApiError, Command};
 use crate::image::MetadataImage;
 use crate::records::Record;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use dohle_base::error::ErrorCode;
 
 /// Identifies an object by which a cluster claims its directory. The greatest claim in the bucket belongs to the owner.
@@ -78,11 +78,6 @@ pub struct Ownership {
     pub first_backup_term: u64,
 }
 
-impl ServiceRecord for Ownership {
-    const NAME: &'static str = "bucket.owner";
-    type Key = ();
-}
-
 impl Ownership {
     /// Whether `found`, a claim in the bucket, is one that this cluster has announced or is replacing.
     pub fn has_announced(&self, found: Claim) -> bool {
@@ -91,7 +86,7 @@ impl Ownership {
     }
 
     pub fn record(&self) -> Record {
-        Self::to_record(&(), Some(self))
+        Record::Ownership(Box::new(self.clone()))
     }
 }
 
@@ -107,8 +102,6 @@ impl ServiceRecord for ClaimedWarehouse {
     type Key = ();
 }
 
-impl OpaqueRecord for ClaimedWarehouse {}
-
 /// A compare-and-swap. The controller replies with `Reply::Done`, and INVALID_UPDATE_VERSION if the record is not the expected one.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct OwnershipCommand {
@@ -119,6 +112,10 @@ pub struct OwnershipCommand {
 }
 
 impl OwnershipCommand {
+    pub fn to_command(&self) -> Command {
+        Command::Ownership(Box::new(self.clone()))
+    }
+
     pub(crate) fn decide(&self, image: &MetadataImage) -> Result<Vec<Record>, ApiError> {
         if *image.ownership() != self.expected {
             let reason = "the bucket's ownership has changed since the request was made";

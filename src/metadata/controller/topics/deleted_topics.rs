@@ -11,7 +11,7 @@ use crate::adopted_logs::AdoptedLogs;
 use crate::configs::defaults::TopicDefaults;
 use crate::image::MetadataImage;
 use crate::image::topic_image::TopicImage;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use crate::records::{ConfigResourceType, Record};
 use crate::recovery::topic_restore::is_loading;
 use crate::tiers::cluster_directory;
@@ -102,8 +102,6 @@ impl ServiceRecord for DeletedTopic {
     type Key = TopicId;
 }
 
-impl OpaqueRecord for DeletedTopic {}
-
 /// How long the bucket keeps deleted data, or 0 if no registered broker has a backup.
 pub fn backup_period_ms(image: &MetadataImage) -> i64 {
     // The replicas do not have a topic's tiered records, so their period is the minimum.
@@ -136,8 +134,6 @@ impl ServiceRecord for Coverage {
     const NAME: &'static str = "backup.coverage";
     type Key = TopicId;
 }
-
-impl OpaqueRecord for Coverage {}
 
 /// Whether the backup has the records of this topic, and a single topic can be restored from it.
 pub fn is_restorable(image: &MetadataImage, broker: &BrokerConfig, topic: &TopicImage) -> bool {

@@ -14,7 +14,7 @@ use crate::image::MetadataImage;
 use crate::image::topic_image::{PartitionState, TopicImage};
 use crate::quorum::MEMBERS_TO_CONFIRM;
 use crate::records::Record;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use dohle_base::types::{NodeId, Offset, PartitionId, TimestampMs, TopicId};
 
 pub const DELETION_GRACE_OPTION: &str = "log.deletion.grace.ms";
@@ -83,8 +83,6 @@ impl ServiceRecord for KeptTopic {
     type Key = TopicId;
 }
 
-impl OpaqueRecord for KeptTopic {}
-
 impl KeptTopic {
     pub fn of(image: &MetadataImage, id: TopicId) -> Option<Self> {
         image.service_record(&id).ok().flatten()
@@ -111,8 +109,6 @@ impl ServiceRecord for PurgedTopic {
     const NAME: &'static str = "transient.purged.topic";
     type Key = TopicId;
 }
-
-impl OpaqueRecord for PurgedTopic {}
 
 impl PurgedTopic {
     /// False if an adoption has brought the id back.
@@ -198,8 +194,6 @@ impl ServiceRecord for Trims {
     const NAME: &'static str = "transient.trims";
     type Key = (TopicId, PartitionId);
 }
-
-impl OpaqueRecord for Trims {}
 
 impl Trims {
     pub fn of(image: &MetadataImage, key: (TopicId, PartitionId)) -> Self {

@@ -16,7 +16,7 @@ use crate::image::MetadataImage;
 use crate::image::topic_image::{PartitionState, TopicImage};
 use crate::links;
 use crate::partitions::elections;
-use crate::records::services::{OpaqueRecord, ServiceRecord, command_for};
+use crate::records::services::ServiceRecord;
 use crate::records::{ConfigRecord, ConfigResourceType, Record};
 use dohle_base::config::quorum_options::QUORUM_ACKS;
 
@@ -88,8 +88,6 @@ impl ServiceRecord for ChosenMinimum {
     const NAME: &'static str = "chosen.min.insync.replicas";
     type Key = ();
 }
-
-impl OpaqueRecord for ChosenMinimum {}
 
 /// The record that accompanies a client's change of the broker config `min.insync.replicas`.
 pub(crate) fn on_minimum_changed(is_set: bool) -> Record {
@@ -166,21 +164,15 @@ fn withdraw_minimum(image: &MetadataImage, topic: &TopicImage) -> Vec<Record> {
     )
 }
 
-/// The command that adjusts existing topics to their replicas, and to the operator's choice of a minimum.
-#[derive(Debug, Clone, Encode, Decode)]
-pub struct FollowReplicas {}
-
-/// Names the command. No such record is stored.
-impl ServiceRecord for FollowReplicas {
-    const NAME: &'static str = "follow.replicas";
-    type Key = ();
-}
+/// Decides `Command::FollowReplicas`.
+#[derive(Debug)]
+pub struct FollowReplicas;
 
 impl FollowReplicas {
     /// The command, if it would change anything.
     pub fn due(image: &MetadataImage, settings: &Settings) -> Option<Command> {
         let is_due = changes(image, settings).next().is_some();
-        is_due.then(|| command_for::<Self>(&(), &Self {}))
+        is_due.then_some(Command::FollowReplicas)
     }
 
     pub(crate) fn decide(image: &MetadataImage, settings: &Settings) -> Vec<Record> {

@@ -9,7 +9,7 @@ use minicbor::{Decode, Encode};
 
 use crate::image::MetadataImage;
 use crate::records::Record;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use crate::table_offsets::TableOffsets;
 use dohle_base::types::{PartitionId, TopicId};
 
@@ -30,8 +30,6 @@ impl ServiceRecord for DeletedIds {
     const NAME: &'static str = "deleted.topic.ids";
     type Key = String;
 }
-
-impl OpaqueRecord for DeletedIds {}
 
 /// The shard and the fingerprint of an id. Every release must compute the same values.
 fn locate(id: TopicId) -> (String, u32) {

@@ -17,8 +17,7 @@ use super::frame::{self, FrameError};
 use super::links::Links;
 use super::outbound::{Closed, Limits, Outbound};
 use dohle_base::metrics::Metrics;
-use dohle_zab::codec;
-use dohle_zab::liveness::Liveness;
+use dohle_zab::{Message, previous_release};
 
 /// A frame's buffer grows in steps of this size as its bytes arrive.
 const READ_STEP: usize = 64 << 10;
@@ -162,10 +161,10 @@ impl<E: From<LinkEvent>> Connection<E> {
             let body = read_body(from, len).await?;
             self.metrics.zab_link_received(len + frame::LENGTH_LEN);
             let mut body = body.freeze();
-            let message =
-                codec::decode(&mut body).map_err(|error| Closed::Malformed(error.to_string()))?;
+            let message = previous_release::decode(&mut body)
+                .map_err(|error| Closed::Malformed(error.to_string()))?;
             self.outbound.count_received();
-            if let Some(liveness) = Liveness::of(&message) {
+            if let Message::Liveness(liveness) = message {
                 self.links.on_liveness(&self.outbound, liveness);
                 continue;
             }

@@ -5,7 +5,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-use dohle_zab::{Message, codec};
+use dohle_zab::{Message, previous_release};
 
 /// The size of the length prefix.
 pub const LENGTH_LEN: usize = 4;
@@ -36,10 +36,15 @@ pub fn check_len(length: [u8; LENGTH_LEN], limit: usize) -> Result<usize, FrameE
 }
 
 /// Appends a framed message to `into`, which is unchanged on error.
-pub fn put_message(message: &Message, into: &mut BytesMut, limit: usize) -> Result<(), FrameError> {
+pub fn put_message(
+    message: &Message,
+    version: u16,
+    into: &mut BytesMut,
+    limit: usize,
+) -> Result<(), FrameError> {
     let start = into.len();
     into.put_u32(0);
-    codec::encode(message, into);
+    previous_release::encode(message, version, into);
     let len = into.len() - start - LENGTH_LEN;
     if len > limit {
         into.truncate(start);
@@ -61,6 +66,7 @@ pub fn put_bytes(bytes: &[u8], into: &mut BytesMut) {
 mod tests {
     use super::*;
     use dohle_base::types::Zxid;
+    use dohle_zab::{PROTOCOL_VERSION, codec};
 
     #[test]
     fn a_length_is_believed_up_to_the_limit() {
@@ -78,11 +84,11 @@ mod tests {
     fn a_message_that_is_too_long_leaves_nothing_behind() {
         let mut frames = BytesMut::new();
         let message = Message::Commit(Zxid::new(1, 2));
-        put_message(&message, &mut frames, 1000).unwrap();
+        put_message(&message, PROTOCOL_VERSION, &mut frames, 1000).unwrap();
         let frame_len = frames.len();
         let len = check_len(frames[..LENGTH_LEN].try_into().unwrap(), 1000).unwrap();
         assert_eq!(len + LENGTH_LEN, frame_len);
-        let refused = put_message(&message, &mut frames, len - 1);
+        let refused = put_message(&message, PROTOCOL_VERSION, &mut frames, len - 1);
         let limit = len - 1;
         assert_eq!(refused, Err(FrameError::TooLong { len, limit }));
         assert_eq!(frames.len(), frame_len);

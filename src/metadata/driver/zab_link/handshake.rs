@@ -15,7 +15,7 @@
 //! send REFUSAL with a reason instead of its next frame, and close the connection.
 //!
 //! A node with a secret offers TLS on a plaintext connection (`encryption`), and the session's channel binding then joins the transcript. The
-//! offers are in the transcript too, so nobody can remove them. Release 0.6 ignores the offer, and its connections stay in plaintext.
+//! offers are in the transcript too, so nobody can remove them. If one side makes no offer, the connection stays in plaintext.
 //!
 //! Each side proves the one secret that it sends, and verifies the peer's proof against every secret that it accepts (`credentials`). The two
 //! proofs may therefore use different secrets, or only one side may have a proof, and nothing is negotiated.
@@ -30,11 +30,13 @@ use bytes::{Buf, BufMut};
 use uuid::Uuid;
 
 use super::incumbent::Verdict;
+use super::previous_release;
 pub use super::secret::Secret;
 use super::secret::{PROOF_LEN, stage_of};
 use dohle_base::types::NodeId;
 use dohle_zab::Voters;
-use dohle_zab::admission::{self, Hello, PROTOCOL_VERSION};
+use dohle_zab::admission::{self, Hello, VERSIONS};
+use dohle_zab::previous_release::VERSION as PREVIOUS_VERSION;
 
 const MAGIC: &[u8; 8] = b"dohleens";
 pub const NONCE_LEN: usize = 32;
@@ -52,10 +54,8 @@ const BINDING: u8 = 7;
 /// Flags of the opening frame. Unknown flags are ignored.
 const HAS_SECRET: u8 = 1;
 const IS_VOTER: u8 = 2;
-/// Always set, because release 0.6 otherwise ignores `IS_NEW`.
-const HAS_NEW_FLAG: u8 = 4;
 const IS_NEW: u8 = 8;
-/// The nonce starts with the cluster mark. The mark is placed in the nonce because release 0.6 cannot parse a longer opening frame.
+/// The cluster mark follows the nonce.
 const HAS_FOUNDING: u8 = 16;
 /// In ANSWER: the acceptor is connected to another process with the dialer's id, and will reject the dialer after its PROOF. A REFUSAL would not
 /// do, because it is not authenticated, and a starting node exits if its id is taken.
@@ -226,7 +226,7 @@ pub struct Introduced<Next> {
 
 impl Dialer {
     pub fn new(terms: Terms) -> (Self, Vec<u8>) {
-        let opening = opening_frame(OPENING, &terms);
+        let opening = opening_frame(OPENING, terms.own.hello.version, &terms);
         let transcript = opening.clone();
         (Self { terms, transcript }, opening)
     }
@@ -325,7 +325,14 @@ impl Acceptor {
 
     pub(super) fn with_verdict(frame: &[u8], terms: &Terms, verdict: Verdict) -> (Self, Vec<u8>) {
         let mut transcript = frame.to_vec();
-        let mut answer = opening_frame(ANSWER, terms);
+        let peer = read_opening(OPENING, frame, terms).ok();
+        // A node without metadata speaks the older version, even if the cluster's upgrade is finished.
+        let versions = peer.iter().map(|(peer, ..)| peer.hello.version);
+        let mut answer = opening_frame(
+            ANSWER,
+            versions.fold(terms.own.hello.version, u16::min),
+            terms,
+        );
         if let Some(flags) = answer.get_mut(FLAGS_AT) {
             *flags |= match verdict {
                 Verdict::Free => 0,
@@ -337,7 +344,6 @@ impl Acceptor {
         let proof = prove(&terms.secret, "acceptor", &transcript);
         transcript.extend_from_slice(&proof);
         answer.extend_from_slice(&proof);
-        let peer = read_opening(OPENING, frame, terms).ok();
         let acceptor = Self {
             own: terms.secret.clone(),
             awaits_tls: terms.starts_tls(frame),
@@ -409,14 +415,13 @@ fn flags(hello: &Hello, has_secret: bool) -> u8 {
     let flags = [
         (HAS_SECRET, has_secret),
         (IS_VOTER, hello.is_voter),
-        (HAS_NEW_FLAG, true),
         (IS_NEW, hello.is_new),
     ];
     let set = flags.iter().filter(|(_, is_set)| *is_set);
     set.fold(0, |all, (flag, _)| all | flag)
 }
 
-fn opening_frame(tag: u8, terms: &Terms) -> Vec<u8> {
+fn opening_frame(tag: u8, version: u16, terms: &Terms) -> Vec<u8> {
     let Opening {
         hello,
         to,
@@ -426,21 +431,24 @@ fn opening_frame(tag: u8, terms: &Terms) -> Vec<u8> {
     let mut frame = vec![tag];
     frame.put_slice(MAGIC);
     // The fields up to the node id are the same in all protocol versions.
-    frame.put_u16(hello.version);
+    frame.put_u16(version);
     frame.put_i32(hello.node.0);
     let founding_flag = hello.founding.map_or(0, |_| HAS_FOUNDING);
     let sends_secret = stage_of(terms.secret.as_ref()).sends();
     let tls_flag = if terms.offers_tls() { OFFERS_TLS } else { 0 };
-    frame.put_u8(flags(hello, sends_secret) | founding_flag | tls_flag);
+    let mut flags = flags(hello, sends_secret) | founding_flag | tls_flag;
+    let (mut nonce, mut founding) = (*nonce, hello.founding);
+    if version == PREVIOUS_VERSION {
+        flags |= previous_release::FLAGS;
+        previous_release::put_mark(&mut nonce, founding.take());
+    }
+    frame.put_u8(flags);
     frame.put_i32(to.0);
     frame.put_slice(hello.directory.as_bytes());
     frame.put_slice(hello.incarnation.as_bytes());
     frame.put_u64(ended.0);
-    let mut nonce = *nonce;
-    if let (Some(founding), Some(first)) = (hello.founding, nonce.first_chunk_mut::<8>()) {
-        *first = founding.to_be_bytes();
-    }
     frame.put_slice(&nonce);
+    frame.extend(founding.into_iter().flat_map(u64::to_be_bytes));
     // A cluster's id is never empty.
     let cluster_id = hello.cluster_id.as_deref().unwrap_or_default();
     frame.put_u16(cluster_id.len() as u16);
@@ -460,7 +468,7 @@ fn read_opening<'a>(
     }
     let version = rest.try_get_u16().map_err(short)?;
     let node = NodeId(rest.try_get_i32().map_err(short)?);
-    if version != PROTOCOL_VERSION {
+    if !VERSIONS.contains(&version) {
         return Err(admission::Refusal::Version { node, version }.into());
     }
     let flags = rest.try_get_u8().map_err(short)?;
@@ -470,7 +478,11 @@ fn read_opening<'a>(
     let ended = LinkId(rest.try_get_u64().map_err(short)?);
     let mut nonce = [0; NONCE_LEN];
     rest.try_copy_to_slice(&mut nonce).map_err(short)?;
-    let founding = nonce.first_chunk::<8>().copied().map(u64::from_be_bytes);
+    let founding = match version {
+        _ if flags & HAS_FOUNDING == 0 => None,
+        PREVIOUS_VERSION => previous_release::mark_in(&nonce),
+        _ => Some(rest.try_get_u64().map_err(short)?),
+    };
     let cluster_id_len = rest.try_get_u16().map_err(short)?;
     let cluster_id = take(&mut rest, usize::from(cluster_id_len))?;
     let cluster_id = std::str::from_utf8(cluster_id)
@@ -480,7 +492,7 @@ fn read_opening<'a>(
             version,
             cluster_id: (!cluster_id.is_empty()).then(|| cluster_id.to_owned()),
             is_new: flags & IS_NEW != 0,
-            founding: founding.filter(|_| flags & HAS_FOUNDING != 0),
+            founding,
             node,
             directory,
             is_voter: flags & IS_VOTER != 0,

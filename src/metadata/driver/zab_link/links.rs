@@ -3,9 +3,11 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::Identity;
 use super::LinkOptions;
 use super::duplicates::Duplicates;
 use super::handshake::{LinkId, Opening, Refusal};
@@ -16,11 +18,12 @@ use dohle_base::metrics::Metrics;
 use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 use dohle_host::monotonic_clock;
-use dohle_zab::liveness::Liveness;
+use dohle_zab::message::{Liveness, Message};
 
 #[derive(Debug)]
 pub(super) struct Links {
     own: NodeId,
+    identity: Arc<ArcSwap<Identity>>,
     limits: Limits,
     /// How long a challenged process may stay silent before it loses its id.
     patience_ms: i64,
@@ -94,9 +97,15 @@ impl Slot {
 }
 
 impl Links {
-    pub(super) fn new(own: NodeId, options: &LinkOptions, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(
+        identity: Arc<ArcSwap<Identity>>,
+        options: &LinkOptions,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        let own = identity.load().hello.node;
         Self {
             own,
+            identity,
             limits: options.limits,
             patience_ms: i64::try_from(options.silence.as_millis()).unwrap_or(i64::MAX),
             duplicates: Arc::default(),
@@ -154,14 +163,14 @@ impl Links {
             .on_rejected((claimant, verdict), received, deadline)
         {
             let challenge = Liveness::Challenge { claimant, address };
-            up.outbound.send(&challenge.to_message());
+            up.outbound.send(&Message::Liveness(challenge));
         }
     }
 
     pub(super) fn on_liveness(&self, from: &Outbound, liveness: Liveness) {
         match liveness {
             Liveness::Challenge { claimant, address } => {
-                from.send(&Liveness::Alive { claimant }.to_message());
+                from.send(&Message::Liveness(Liveness::Alive { claimant }));
                 self.duplicates.record(self.own, address);
             }
             Liveness::Alive { claimant } => {
@@ -209,7 +218,13 @@ impl Links {
             self.metrics.zab_link_down();
         }
         let metrics = Arc::clone(&self.metrics);
-        let outbound = Outbound::new(hello.node, link, self.limits, metrics);
+        let outbound = Outbound::new(
+            hello.node,
+            link,
+            self.limits,
+            Arc::clone(&self.identity),
+            metrics,
+        );
         slot.up = Some(ActiveConnection {
             standing: Standing {
                 link,

@@ -5,10 +5,12 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use arc_swap::ArcSwap;
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use super::Identity;
 use super::frame::{self, FrameError};
 use super::handshake::LinkId;
 use dohle_base::metrics::Metrics;
@@ -87,6 +89,8 @@ struct Inner {
     node: NodeId,
     link: LinkId,
     limits: Limits,
+    /// Has the version of the protocol that this node speaks.
+    identity: Arc<ArcSwap<Identity>>,
     queue: Mutex<Queue>,
     filled: Notify,
     closed: watch::Sender<bool>,
@@ -107,11 +111,18 @@ struct Queue {
 }
 
 impl Outbound {
-    pub(super) fn new(node: NodeId, link: LinkId, limits: Limits, metrics: Arc<Metrics>) -> Self {
+    pub(super) fn new(
+        node: NodeId,
+        link: LinkId,
+        limits: Limits,
+        identity: Arc<ArcSwap<Identity>>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
         Self(Arc::new(Inner {
             node,
             link,
             limits,
+            identity,
             queue: Mutex::default(),
             filled: Notify::new(),
             closed: watch::Sender::new(false),
@@ -138,12 +149,14 @@ impl Outbound {
 
     /// Queues a message after all earlier ones. Does not block, and does not guarantee delivery.
     pub fn send(&self, message: &Message) {
-        let limits = self.0.limits;
+        let (limits, version) = (self.0.limits, self.0.identity.load().hello.version);
         let mut queue = self.0.queue.lock();
         if queue.is_closed {
             return;
         }
-        if let Err(error) = frame::put_message(message, &mut queue.frames, limits.message_bytes) {
+        if let Err(error) =
+            frame::put_message(message, version, &mut queue.frames, limits.message_bytes)
+        {
             drop(queue);
             self.end(Closed::Unsendable(error));
             return;

@@ -9,7 +9,6 @@ use dohle_base::metrics::events::Event as MetricEvent;
 use dohle_base::types::{NodeId, PartitionId, TopicId, Zxid};
 use dohle_controller::MetadataImage;
 use dohle_controller::cluster_events::Partitions;
-use dohle_controller::configs::previous_release::UNSUPPORTED;
 use dohle_host::log_limit::LogLimit;
 use dohle_member::{Event, OutageChange, Waiting};
 
@@ -85,12 +84,12 @@ impl Reporter {
                 node = node.0,
                 "node session expired: no contact for broker.session.timeout.ms"
             ),
-            Event::UnsupportedPeer(node) => {
+            Event::UnsupportedPeer(node, reason) => {
                 if let Some(unlogged) = self.violations.admit(Instant::now()) {
                     dohle_base::error!(
                         node = node.0,
                         unlogged,
-                        reason = UNSUPPORTED,
+                        reason,
                         "rejected a peer connection"
                     );
                 }

@@ -18,6 +18,7 @@ use super::snapshots::SnapshotThreads;
 use super::{Message, MetadataHandle, State, Waiter, ZabPeerError, ZabPeerOptions, thread};
 use crate::lease::HeldLease;
 use crate::wakeup_relay::WakeupRelay;
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::small_map::SmallMap;
 use dohle_host::supervisor::Supervisor;
 use dohle_member::leader_requests::Relayed;
@@ -91,6 +92,7 @@ fn recover(
         open: options.open,
         mutation_windows: options.mutation_windows,
         snapshot_after_bytes: options.snapshot_after_bytes,
+        first_format: ClusterFormat::Current,
     };
     let host = NodeHost {
         schema: Arc::clone(&options.schema),

@@ -68,6 +68,7 @@ fn started_with(image: &MetadataImage) -> Member<FixedHost> {
         open: Default::default(),
         mutation_windows: Default::default(),
         snapshot_after_bytes: u64::MAX,
+        first_format: Default::default(),
     };
     let stored = Stored {
         recovered: Recovered {

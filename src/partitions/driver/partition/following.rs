@@ -23,7 +23,6 @@ use dohle_partition_logic::fetcher::Position;
 use dohle_partition_logic::flush_pipeline::FlushProgress;
 use dohle_partition_logic::observer_copy::{Fetched, compacted_range};
 use dohle_partition_logic::quota::{Exceeded, Throttled};
-use dohle_partition_logic::repair::FollowerAlert;
 use dohle_partition_logic::role::Role;
 
 /// A fetcher waits this long for another writer. Skipping the partition would cost it a backoff of twice this time.
@@ -71,17 +70,18 @@ impl State {
     }
 
     pub(super) fn position(&self) -> Position {
-        let log_start = match (
-            self.own_epoch(),
-            self.health.alert().or(self.quorum_alert()),
-        ) {
+        let (log_start, alert) = match self.own_epoch() {
             // The leader of a mirror partition confirms nothing to the source cluster.
-            (Some(_), _) => self.log.log_start_offset(),
-            (None, alert) => alert.map_or(self.stored_start.offset, FollowerAlert::as_log_start),
+            Some(_) => (self.log.log_start_offset(), None),
+            None => (
+                self.stored_start.offset,
+                self.health.alert().or(self.quorum_alert()),
+            ),
         };
         Position {
             offset: self.log.log_end_offset(),
             log_start,
+            alert,
             last_fetched_epoch: self.log.latest_epoch().unwrap_or(LeaderEpoch::UNKNOWN),
             leader_epoch: self.assignment.leader_epoch,
         }

@@ -161,7 +161,7 @@ impl Partition {
     /// See `Replicas::withholds_records`. Call this after `on_pipelined_fetch`.
     pub fn withholds_records(&self, fetch: FollowerFetch) -> bool {
         // Ordinary fetches do not take the lock.
-        if FollowerAlert::of(fetch.log_start) != Some(FollowerAlert::Unproven) {
+        if fetch.alert != Some(FollowerAlert::Unproven) {
             return false;
         }
         let state = self.state.lock();
@@ -172,8 +172,7 @@ impl Partition {
     /// Like `withholds_records`, for a fetch from below the log start offset. An empty member must not restart its log there either, because it would
     /// then no longer look empty.
     pub fn withholds_log_start(self: &Arc<Self>, fetch: FollowerFetch) -> bool {
-        let is_empty = fetch.offset == Offset::ZERO
-            && FollowerAlert::of(fetch.log_start) == Some(FollowerAlert::Unproven);
+        let is_empty = fetch.offset == Offset::ZERO && fetch.alert == Some(FollowerAlert::Unproven);
         if !is_empty || !self.state.lock().role.is_unconfirmed_leader() {
             return false;
         }

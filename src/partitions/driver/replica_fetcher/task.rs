@@ -23,6 +23,7 @@ use super::{Change, FetcherParts, Table, TaskId};
 use crate::change_feed::ChangeFeed;
 use crate::partition::Partition;
 use crate::partition::following::FollowError;
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::memory::{Purpose, budget};
 use dohle_base::metrics::events::{Event, FetcherId};
 use dohle_base::state_machine::Tick;
@@ -39,6 +40,7 @@ use dohle_partition_logic::flush_pipeline::FlushPipeline;
 use dohle_partition_logic::partition_changes::Interest;
 use dohle_partition_logic::quota::Side;
 use dohle_protocol::durable_offsets::{self, DurableOffset, DurableOffsets, FetchId, FlushReport};
+use dohle_protocol::follower_alert;
 use dohle_protocol::messages::fetch_request::{
     FetchPartition, FetchTopic, ForgottenTopic, ReplicaState,
 };
@@ -510,6 +512,16 @@ impl Task {
                 .with_last_fetched_epoch(position.last_fetched_epoch.0)
                 .with_log_start_offset(position.log_start.0)
                 .with_partition_max_bytes(max_bytes);
+            let partition = match (position.alert, image.format()) {
+                (None, _) => partition,
+                (Some(alert), ClusterFormat::Current) => partition.with_unknown_tagged_field(
+                    follower_alert::TAG.cast_signed(),
+                    vec![alert as u8].into(),
+                ),
+                (Some(alert), ClusterFormat::Previous) => partition.with_log_start_offset(
+                    follower_alert::previous_release::log_start_offset(alert),
+                ),
+            };
             match topics.last_mut() {
                 Some(last) if last.topic_id == topic.0 => last.partitions.push(partition),
                 _ => topics.push(

@@ -41,10 +41,8 @@ async fn report_dir_changes(replicas: &Replicas) -> Result<(), NotAssigned> {
     let result = submit(replicas, |_, epoch| {
         change.epoch = epoch;
         let mut change = change.clone();
-        // The list of cordoned directories also carries the disk health reports.
-        if let Some(cordoned) = &mut change.cordoned_directories {
-            cordoned.extend(super::disk_monitor::reports(replicas));
-        }
+        let cordoned = change.cordoned_directories.as_ref();
+        change.disk_health = cordoned.map(|_| super::disk_monitor::reports(replicas));
         Command::ChangeBroker(change)
     });
     let result = result.await;

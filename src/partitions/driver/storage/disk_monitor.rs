@@ -19,7 +19,7 @@ use crate::partitions::Partitions;
 use dohle_base::disk::storage::{File, OpenMode};
 use dohle_base::disk::{LogDir, Refused, is_disk_full};
 use dohle_base::state_machine::Tick;
-use dohle_controller::disk_health::{self, Room, Speed};
+use dohle_controller::disk_health::{self, DiskReports, Room, Speed};
 use dohle_controller::records::DirectoryId;
 use dohle_explain::low_space::LowSpace;
 use dohle_explain::stalled_disk::StalledDisk;
@@ -111,7 +111,7 @@ struct Watchdog<'a> {
     /// The free space state of each directory in the previous tick.
     last_rooms: Vec<Room>,
     /// The last report, and when it may be repeated.
-    sent: Option<(Vec<DirectoryId>, Tick)>,
+    sent: Option<((Vec<DirectoryId>, DiskReports), Tick)>,
     /// When client connections are next closed. Set only while a stalled disk blocks this node.
     disconnect_at: Option<Tick>,
 }
@@ -216,15 +216,17 @@ impl Watchdog<'_> {
         if reports.is_empty() && self.sent.is_none() {
             return;
         }
-        let mut entries = dirs.cordoned();
-        entries.extend(reports);
-        let is_due = self.sent.as_ref().is_none_or(|(sent, resend_at)| {
-            *sent != entries || now >= *resend_at && broker.cordoned_directories != entries
-        });
+        let entries = (dirs.cordoned(), reports);
+        let is_stored =
+            (&broker.cordoned_directories, &broker.disk_health) == (&entries.0, &entries.1);
+        let is_due = self
+            .sent
+            .as_ref()
+            .is_none_or(|(sent, resend_at)| *sent != entries || now >= *resend_at && !is_stored);
         if is_due {
             // Poll only once, which queues the command. Waiting for the reply would need a worker thread, and the metadata image shows the outcome
             // anyway.
-            let command = disk_health::report(broker, entries.clone());
+            let command = disk_health::report(broker, entries.0.clone(), entries.1.clone());
             let _ = replicas.cluster.metadata.submit(command).now_or_never();
             self.sent = Some((entries, now.plus_ms(RESEND_AFTER_MS)));
         }
@@ -257,16 +259,17 @@ impl Watchdog<'_> {
     }
 }
 
-/// The entries that report this node's directories; empty if all are healthy or no other broker could take over.
-pub(crate) fn reports(replicas: &Replicas) -> Vec<DirectoryId> {
+/// Empty if all directories are healthy or no other broker could take over.
+pub(crate) fn reports(replicas: &Replicas) -> DiskReports {
     let places = replicas.partitions.log_dirs().places();
     let health = |place: &Place| place.flusher.monitor().status().health;
     // The first directory holds the metadata, without which no partition is served reliably.
     let first = places.first().map(health).unwrap_or_default();
     let all = places
         .iter()
+        .filter(|place| place.dir.is_online())
         .filter_map(|place| Some((place.id()?, health(place).with_slower_speed(first))));
-    disk_health::encode(all.filter(|_| has_peers(replicas)))
+    disk_health::unhealthy(all.filter(|_| has_peers(replicas)))
 }
 
 /// For `dohle explain`.

@@ -180,6 +180,7 @@ fn a_flush_report_commits_nothing_until_the_log_is_attached() {
         broker_epoch: 1,
         offset: Offset(1),
         log_start: Offset::ZERO,
+        alert: None,
     };
     let durable = |offset| Durable {
         fetch: FetchId(7),

@@ -109,6 +109,7 @@ async fn a_throttled_follower_that_is_not_in_sync_waits_for_the_quota() {
         broker_epoch: 1,
         offset: offsets.log_end,
         log_start: offsets.log_start,
+        alert: None,
     };
     partition.on_pipelined_fetch(commit, None);
     let read = async |node| {

@@ -125,6 +125,7 @@ pub(crate) fn target(partition: &Arc<Partition>, offset: i64) -> FetchTarget {
             current_leader_epoch: LeaderEpoch::UNKNOWN,
             last_fetched_epoch: LeaderEpoch::UNKNOWN,
             log_start_offset: Offset(-1),
+            alert: None,
         },
         partition: Ok(Arc::clone(partition)),
     }

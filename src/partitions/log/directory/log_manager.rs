@@ -87,6 +87,8 @@ pub enum OpenError {
         second: PathBuf,
         id: TopicId,
     },
+    #[error("log.dirs: {} was written by a newer release of dohle (storage format {format}): run that release instead", .dir.display())]
+    NewerFormat { dir: PathBuf, format: u32 },
     #[error("log.dirs: {}: {}", .path.display(), in_words_at(.path, .error))]
     Io { path: PathBuf, error: io::Error },
 }

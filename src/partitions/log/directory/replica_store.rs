@@ -50,7 +50,9 @@ pub(crate) use self::checkpoints::LogIncarnation;
 pub use self::checkpoints::{CheckpointDraft, CheckpointKind};
 pub use self::cuts::CutLog;
 use self::file_removal::FileRemoval;
-pub(crate) use self::folders::{DELETE_SUFFIX, FUTURE_SUFFIX, is_system_entry, retired_name};
+pub(crate) use self::folders::{
+    DELETE_SUFFIX, FUTURE_SUFFIX, is_log_folder, is_system_entry, retired_name,
+};
 use self::folders::{STRAY_SUFFIX, holds_only_a_log};
 
 use self::losses::LossCheckpoint;

@@ -15,7 +15,7 @@ use super::manifest::Manifest;
 use crate::directory::checkpoint::{SmallFile, read_small_file};
 use dohle_base::disk::storage::{OpenMode, Storage};
 
-pub(crate) const ADDITIONS: &str = "segments.manifest.additions.tmp";
+pub(crate) const ADDITIONS: &str = "segments.manifest.additions";
 const MAGIC: &[u8] = b"DSA\x01";
 /// Rewriting a smaller manifest writes no more than an addition does.
 const MIN_MANIFEST_BYTES: u64 = if cfg!(test) { 0 } else { 4096 };

@@ -4,9 +4,8 @@
 //! written in advance, before the log truncates, deletes or replaces anything that the manifest lists. A log gets a manifest file before its second
 //! segment, so recovery can distinguish a lost manifest from one that was not written yet.
 //!
-//! An update is written to `NEXT_MANIFEST` and renamed. A clean shutdown skips the rename, so a valid `NEXT_MANIFEST` is always the newer file. Both
-//! names end in `.tmp` because releases that do not maintain a manifest delete such files when they open a log. A downgrade followed by another
-//! upgrade therefore leaves no stale manifest. After a roll, a long manifest is extended instead of rewritten: see `manifest_additions`.
+//! An update is written to `NEXT_MANIFEST` and renamed. A clean shutdown skips the rename, so a valid `NEXT_MANIFEST` is always the newer file.
+//! After a roll, a long manifest is extended instead of rewritten: see `manifest_additions`.
 
 use std::io::{self, IoSlice};
 use std::path::Path;
@@ -22,8 +21,8 @@ use dohle_base::disk::log_dir_storage::{is_disk_full, is_process_limit};
 use dohle_base::disk::storage::{File, OpenMode, Storage};
 use dohle_base::types::Offset;
 
-pub(crate) const MANIFEST: &str = "segments.manifest.tmp";
-pub(crate) const NEXT_MANIFEST: &str = "segments.manifest.next.tmp";
+pub(crate) const MANIFEST: &str = "segments.manifest";
+pub(crate) const NEXT_MANIFEST: &str = "segments.manifest.next";
 
 pub(crate) fn has_manifest_file(storage: &dyn Storage, dir: &Path) -> bool {
     [MANIFEST, NEXT_MANIFEST]

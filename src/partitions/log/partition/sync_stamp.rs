@@ -14,8 +14,7 @@ use crate::directory::checkpoint::{SmallFile, read_small_file};
 use dohle_base::disk::storage::{OpenMode, Storage};
 use dohle_base::types::TopicId;
 
-/// Release 0.6 expects this name.
-pub(crate) const SYNC_STAMP: &str = "00000000000000000000.txnindex.tmp";
+pub(crate) const SYNC_STAMP: &str = "sync-stamp";
 const MAGIC: &[u8] = b"DST\x01";
 
 /// Can be used without the log's lock.

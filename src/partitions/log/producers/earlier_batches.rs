@@ -15,9 +15,8 @@ use super::producer_state_manager::{BatchMetadata, ProducerStateManager};
 use crate::integrity::verify::now;
 use dohle_base::types::{Offset, ProducerId, TimestampMs};
 
-/// The suffix of the file beside `<offset>.snapshot`. With a suffix that it does not know, release 0.6 would refuse
-/// to remove the directory of a deleted partition.
-pub(crate) const EARLIER_BATCHES: &str = ".snapshot.tmp";
+/// The suffix of the file beside `<offset>.snapshot`.
+pub(crate) const EARLIER_BATCHES: &str = ".batches";
 
 const MAGIC: &[u8] = b"DPB\x01";
 const ENTRY_BYTES: usize = 32;

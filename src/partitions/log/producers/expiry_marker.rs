@@ -21,8 +21,7 @@ use crate::partition::partition_log::PartitionLog;
 use dohle_base::disk::storage::{OpenMode, Storage};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
 
-/// With a name that it does not know, release 0.6 would not remove the directory of a deleted partition.
-pub(crate) const EXPIRY_MARKER: &str = "00000000000000000000.timeindex.tmp";
+pub(crate) const EXPIRY_MARKER: &str = "expiry-marker";
 const MAGIC: &[u8] = b"DEM\x01";
 
 /// A producer has expired if it has no open transaction, and its last batch is below `offset` and not from a later epoch than `epoch`.

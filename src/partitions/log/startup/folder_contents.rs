@@ -10,11 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::recovery::OpenLog;
-use super::resume_point::RESUME_POINT;
 use crate::cleaner;
 use crate::directory::checkpoint;
-use crate::directory::replica_store::kept::DESCRIPTION;
 use crate::directory::replica_store::missing_files::MissingFile;
+use crate::directory::replica_store::stray_list::KEEP_MARKER;
 use crate::integrity::manifest::{Manifest, Replacement, SegmentEntry, Summary};
 use crate::integrity::manifest_additions::ADDITIONS;
 use crate::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST, read_manifest};
@@ -22,7 +21,7 @@ use crate::integrity::scan::{Depth, check_block};
 use crate::integrity::verify::INDEXES;
 use crate::partition::epoch_file::NEW_EPOCHS;
 use crate::partition::partition_log::remove_files;
-use crate::partition::sync_stamp::SYNC_STAMP;
+use crate::producers::earlier_batches::EARLIER_BATCHES;
 use crate::producers::expiry_marker::{EXPIRY_MARKER, ExpiryMarker};
 use crate::producers::producer_recovery::{ProducerSnapshots, invalid};
 use crate::segment::log_segment::LogSegment;
@@ -97,7 +96,9 @@ impl<'a> FolderContents<'a> {
             } else if name == EXPIRY_MARKER {
                 expiry = ExpiryMarker::load(storage, dir, open.topic_id)?;
             } else if name.ends_with(".deleted")
-                || name.ends_with(".tmp") && !snapshots.owns(name)
+                || name.ends_with(".tmp")
+                || name.ends_with(EARLIER_BATCHES) && !snapshots.owns(name)
+                || name == KEEP_MARKER
                 || name == NEW_EPOCHS
             {
                 leftovers.push(dir.join(name));
@@ -111,8 +112,6 @@ impl<'a> FolderContents<'a> {
                 segments.push(LogSegment::new(Arc::clone(dir), Offset(base), size));
             }
         }
-        let needed = [RESUME_POINT, SYNC_STAMP, DESCRIPTION];
-        leftovers.retain(|path| !needed.iter().any(|name| path.ends_with(name)));
         segments.cold_sort_by_key(LogSegment::base_offset);
         let manifest = match has_manifest_file {
             true => read_manifest(storage, dir, true)?,

@@ -21,8 +21,7 @@ use crate::segment::log_segment::LogSegment;
 use dohle_base::disk::storage::{File, OpenMode, Storage};
 use dohle_base::types::Offset;
 
-/// With a name that it does not know, release 0.6 would not remove the directory of a deleted partition.
-pub(crate) const RESUME_POINT: &str = "00000000000000000000.index.tmp";
+pub(crate) const RESUME_POINT: &str = "resume-point";
 const MAGIC: &[u8] = b"DRP\x01";
 /// The growth of a segment after which a running broker writes a resume point.
 const INTERVAL_BYTES: u32 = 8 << 20;

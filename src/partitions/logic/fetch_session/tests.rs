@@ -13,6 +13,7 @@ fn fetch_at(offset: i64) -> FetchPartition {
         current_leader_epoch: LeaderEpoch(0),
         last_fetched_epoch: LeaderEpoch::UNKNOWN,
         log_start_offset: Offset(-1),
+        alert: None,
     }
 }
 

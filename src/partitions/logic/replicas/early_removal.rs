@@ -55,6 +55,7 @@ mod tests {
                 broker_epoch: 1,
                 offset: Offset(5),
                 log_start: Offset::ZERO,
+                alert: None,
             };
             replicas.on_pipelined_fetch(fetch, None, Offset(5), Tick(at));
         }

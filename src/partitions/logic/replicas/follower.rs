@@ -25,6 +25,7 @@ pub(super) struct Follower {
     /// A flush report that arrived before the fetch that it belongs to.
     early_report: Option<Durable>,
     pub(super) log_start: Offset,
+    pub(super) alert: Option<FollowerAlert>,
     /// Whether it has fetched in this leader epoch, and since it last left the ISR.
     pub(super) has_fetched: bool,
     /// `None` if it has not been caught up in this leadership term.
@@ -57,6 +58,7 @@ impl Follower {
             fetch_id: None,
             early_report: None,
             log_start: Offset(-1),
+            alert: None,
             has_fetched: false,
             caught_up,
             unacknowledged: None,
@@ -69,7 +71,7 @@ impl Follower {
         }
     }
 
-    /// Returns whether its log start offset has changed.
+    /// Returns whether its log start offset or its alert has changed.
     pub(super) fn fetched(
         &mut self,
         fetch: FollowerFetch,
@@ -100,7 +102,9 @@ impl Follower {
         let offset = durable.map_or(fetch.offset, |durable| self.with_reports(durable));
         self.fetch_id = durable.map(|durable| durable.fetch);
         self.acknowledge(offset);
-        std::mem::replace(&mut self.log_start, fetch.log_start) != fetch.log_start
+        let before = (self.log_start, self.alert);
+        (self.log_start, self.alert) = (fetch.log_start, fetch.alert);
+        before != (self.log_start, self.alert)
     }
 
     /// The follower has acknowledged every record that the leader had at this time.
@@ -173,7 +177,7 @@ impl Follower {
     }
 
     pub(super) fn is_damaged(&self) -> bool {
-        FollowerAlert::of(self.log_start) == Some(FollowerAlert::Damaged)
+        self.alert == Some(FollowerAlert::Damaged)
     }
 
     /// Below `min.insync.replicas` the high watermark does not advance, so reaching it does not show that the follower keeps up.

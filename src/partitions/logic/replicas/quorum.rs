@@ -500,7 +500,7 @@ fn has_matched(follower: &Follower) -> bool {
 }
 
 fn is_proven(follower: &Follower) -> bool {
-    FollowerAlert::of(follower.log_start) != Some(FollowerAlert::Unproven)
+    follower.alert != Some(FollowerAlert::Unproven)
 }
 
 #[cfg(test)]
@@ -523,6 +523,7 @@ mod tests {
                     broker_epoch: 1,
                     offset: Offset(offset),
                     log_start: Offset::ZERO,
+                    alert: None,
                 };
                 replicas.on_pipelined_fetch(fetch, None, Offset(end), Tick(at));
             }

@@ -25,6 +25,7 @@ fn fetch(node: i32, offset: i64) -> FollowerFetch {
         broker_epoch: 7,
         offset: Offset(offset),
         log_start: Offset(0),
+        alert: None,
     }
 }
 

@@ -151,6 +151,7 @@ async fn a_fetch_session_forgets_many_partitions() {
         current_leader_epoch: LeaderEpoch::UNKNOWN,
         last_fetched_epoch: LeaderEpoch::UNKNOWN,
         log_start_offset: Offset::ZERO,
+        alert: None,
     };
     let state = FetchedState {
         high_watermark: Offset::ZERO,

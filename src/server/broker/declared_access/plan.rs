@@ -17,7 +17,7 @@ use dohle_controller::security_image::SecurityImage;
 use dohle_security::acl::{Acl, AclFilter, PatternFilter, PatternType, Permission};
 use dohle_security::quota::Limit;
 use dohle_security::scram::{MIN_ITERATIONS, ScramCredential, ScramMechanism};
-use dohle_service::records::{OpaqueRecord, ServiceRecord};
+use dohle_service::records::ServiceRecord;
 
 const ENTRIES_PER_COMMAND: usize = 200;
 
@@ -39,8 +39,6 @@ impl ServiceRecord for Managed {
     const NAME: &'static str = "declared.access";
     type Key = ();
 }
-
-impl OpaqueRecord for Managed {}
 
 pub(super) enum Step {
     Record(Managed),

@@ -13,7 +13,7 @@ use super::declaration::{ACLS, Declaration, QUOTAS, USERS};
 use dohle_base::types::NodeId;
 use dohle_explain::declared_access::Disagreement;
 use dohle_security::scram::ScramMechanism;
-use dohle_service::records::{OpaqueRecord, ServiceRecord};
+use dohle_service::records::ServiceRecord;
 
 /// Beyond this number, the oldest lists that no voter has are forgotten.
 const MAX_LISTS: usize = 64;
@@ -128,8 +128,6 @@ impl ServiceRecord for Revisions {
     const NAME: &'static str = "declared.revisions";
     type Key = ();
 }
-
-impl OpaqueRecord for Revisions {}
 
 impl Revisions {
     pub(super) fn report(&mut self, voter: NodeId, lists: &Fingerprints) {

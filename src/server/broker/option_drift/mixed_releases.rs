@@ -32,6 +32,6 @@ pub(super) fn compare(options: &BTreeMap<NodeId, NodeOptions>) -> Option<Differe
         may_be_temporary: true,
         cause: "the nodes run different releases".to_owned(),
         evidence: evidence.collect(),
-        next: "finish the upgrade or the rollback, and restart one node at a time".to_owned(),
+        next: "upgrade or roll back the remaining nodes, one at a time".to_owned(),
     })
 }

@@ -16,7 +16,7 @@ use dohle_base::config::scope::{self, Values};
 use dohle_base::config::{BrokerConfig, HostPort};
 use dohle_base::types::{NodeId, TopicId};
 use dohle_controller::MetadataImage;
-use dohle_service::records::{OpaqueRecord, ServiceRecord};
+use dohle_service::records::ServiceRecord;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct NodeOptions {
@@ -74,8 +74,6 @@ impl ServiceRecord for NodeOptions {
     const NAME: &'static str = "node.options";
     type Key = NodeId;
 }
-
-impl OpaqueRecord for NodeOptions {}
 
 fn process(incarnation: Uuid) -> u64 {
     incarnation.as_u64_pair().1

@@ -2,6 +2,7 @@
 
 use super::node_options::NodeOptions;
 use super::omissions;
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::config::scope;
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
@@ -22,7 +23,23 @@ pub(crate) fn notices(image: &MetadataImage) -> Vec<Slip> {
             ..Slip::new(id.0, finding)
         }));
     }
+    notices.extend(unfinished_upgrade(image));
     notices
+}
+
+/// While a broker is outdated, the different releases are a problem of their own.
+fn unfinished_upgrade(image: &MetadataImage) -> Option<Slip> {
+    let is_due = image.format() == ClusterFormat::Previous && image.outdated_broker().is_none();
+    let first = image.brokers().next().filter(|_| is_due)?;
+    let finding = Finding {
+        cause: "the upgrade is not finished".to_owned(),
+        evidence: vec!["every broker has been upgraded, and the cluster keeps its former formats so that a rollback is possible".to_owned()],
+        next: "when you no longer need a rollback, run dohle upgrade finish".to_owned(),
+    };
+    Some(Slip {
+        is_notice: true,
+        ..Slip::new(first.id.0, finding)
+    })
 }
 
 fn edge_broker_with_replicas(image: &MetadataImage, id: NodeId) -> Option<Finding> {

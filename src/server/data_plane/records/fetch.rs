@@ -308,6 +308,7 @@ fn session_request(ctx: &RequestContext, request: &FetchRequest, caller: Caller)
                 current_leader_epoch: partition.current_leader_epoch.max(LeaderEpoch::UNKNOWN),
                 last_fetched_epoch: partition.last_fetched_epoch.max(LeaderEpoch::UNKNOWN),
                 log_start_offset: partition.log_start_offset,
+                alert: partition.alert,
             };
             partitions.push(((key.clone(), partition.index.0), requested));
         }

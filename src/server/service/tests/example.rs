@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use super::*;
-use crate::records::{self, OpaqueRecord, ServiceRecord};
+use crate::records::{self, ServiceRecord};
 use dohle_audit_events::Event;
 use dohle_base::config::Valid::{Any, AtLeast};
 use dohle_base::config::broker::validate_overrides;
@@ -108,8 +108,6 @@ impl ServiceRecord for Frozen {
     const NAME: &'static str = "frozen.topic";
     type Key = String;
 }
-
-impl OpaqueRecord for Frozen {}
 
 #[derive(Serialize, Deserialize)]
 struct Freeze {

@@ -7,7 +7,7 @@ use crate::omissions::Omitted;
 use dohle_controller::MetadataImage;
 use dohle_iceberg_logic::{Result, TableError};
 use dohle_node::Node;
-use dohle_service::records::{OpaqueRecord, ServiceRecord};
+use dohle_service::records::ServiceRecord;
 
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -42,8 +42,6 @@ impl ServiceRecord for TableRecord {
     const NAME: &'static str = "iceberg.table";
     type Key = String;
 }
-
-impl OpaqueRecord for TableRecord {}
 
 pub fn all(image: &MetadataImage) -> Vec<(String, TableRecord)> {
     image.service_records::<TableRecord>().collect()

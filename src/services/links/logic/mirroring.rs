@@ -144,6 +144,7 @@ mod tests {
             log_start: Offset(0),
             last_fetched_epoch: LeaderEpoch(3),
             leader_epoch: LeaderEpoch(3),
+            alert: None,
         }
     }
 

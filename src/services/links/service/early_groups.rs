@@ -8,7 +8,7 @@ use minicbor::{Decode, Encode};
 
 use dohle_controller::image::MetadataImage;
 use dohle_node::Node;
-use dohle_service::records::{OpaqueRecord, ServiceRecord, replace};
+use dohle_service::records::{ServiceRecord, replace};
 
 const MAX_GROUPS: usize = 100;
 
@@ -20,8 +20,6 @@ impl ServiceRecord for EarlyGroups {
     const NAME: &'static str = "transient.link.early.groups";
     type Key = String;
 }
-
-impl OpaqueRecord for EarlyGroups {}
 
 fn stored(image: &MetadataImage, link: &String) -> EarlyGroups {
     image

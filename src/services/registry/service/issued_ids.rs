@@ -15,7 +15,7 @@ use dohle_controller::MetadataImage;
 use dohle_controller::command::ApiError;
 use dohle_node::Node;
 use dohle_registry_logic::State;
-use dohle_service::records::{self, OpaqueRecord, ServiceRecord};
+use dohle_service::records::{self, ServiceRecord};
 
 #[derive(Encode, Decode)]
 struct HighestId(#[n(0)] i32);
@@ -25,8 +25,6 @@ impl ServiceRecord for HighestId {
     /// The context.
     type Key = String;
 }
-
-impl OpaqueRecord for HighestId {}
 
 pub(crate) fn of(image: &MetadataImage) -> Vec<(String, i32)> {
     let stored = image.service_records::<HighestId>();

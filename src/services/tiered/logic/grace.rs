@@ -15,7 +15,7 @@ use dohle_base::config::TopicConfig;
 use dohle_base::types::{Offset, TimestampMs, TopicId};
 use dohle_controller::MetadataImage;
 use dohle_controller::deleted_topics::Coverage;
-use dohle_controller::records::services::{OpaqueRecord, ServiceRecord};
+use dohle_controller::records::services::ServiceRecord;
 
 /// Sorts between the segments and the lists.
 const PREFIX: &str = "expired-";
@@ -30,8 +30,6 @@ impl ServiceRecord for Purged {
     type Key = TopicId;
 }
 
-impl OpaqueRecord for Purged {}
-
 /// The backup lacks the last records of this deleted topic, and no replica has kept them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct StaleBackup {}
@@ -41,8 +39,6 @@ impl ServiceRecord for StaleBackup {
     type Key = TopicId;
 }
 
-impl OpaqueRecord for StaleBackup {}
-
 /// When the backup last failed before a DeleteRecords request for this topic. Only read: no node writes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct UnsavedTrim(#[n(0)] pub TimestampMs);
@@ -51,8 +47,6 @@ impl ServiceRecord for UnsavedTrim {
     const NAME: &'static str = "unsaved.trim";
     type Key = TopicId;
 }
-
-impl OpaqueRecord for UnsavedTrim {}
 
 /// The next `Coverage` of a topic with `config`. The configs were last checked at `checked`, and deletions since `kept_since` are in their grace period.
 pub fn next_coverage(

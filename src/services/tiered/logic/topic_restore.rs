@@ -26,7 +26,7 @@ use dohle_base::types::{
 };
 use dohle_controller::deleted_topics::TopicDefinition;
 use dohle_controller::lineage::{Ancestor, Inheritance, Lineage};
-use dohle_controller::records::services::{OpaqueRecord, ServiceRecord};
+use dohle_controller::records::services::ServiceRecord;
 use dohle_controller::restore::SKIPPED_LEADER_EPOCHS;
 use dohle_controller::tiers::cluster_directory;
 use dohle_controller::topic_restore::{ClosedTopic, RestoreStep};
@@ -133,8 +133,6 @@ impl ServiceRecord for Restore {
     type Key = TopicId;
 }
 
-impl OpaqueRecord for Restore {}
-
 /// A partition whose copy is complete.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Part {
@@ -165,8 +163,6 @@ impl ServiceRecord for Part {
     const NAME: &'static str = "transient.restore.part";
     type Key = TierKey;
 }
-
-impl OpaqueRecord for Part {}
 
 impl Part {
     pub fn of(image: &MetadataImage, key: TierKey) -> Option<Self> {
@@ -211,8 +207,6 @@ impl ServiceRecord for Activity {
     const NAME: &'static str = "transient.restore.activity";
     type Key = NodeId;
 }
-
-impl OpaqueRecord for Activity {}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Task {

@@ -195,7 +195,14 @@ impl Backup {
         let saved = SavedMetadata::of(image).with_defaults(&self.node.config());
         if state.saved.as_ref() != Some(&saved) {
             state.saved = None;
-            metadata::store(&*self.store, &cluster, &saved, applied, now).await?;
+            metadata::store(
+                &*self.store,
+                &cluster,
+                (&saved, image.format()),
+                applied,
+                now,
+            )
+            .await?;
             state.saved = Some(saved);
         }
         self.clean_up(state, image).await

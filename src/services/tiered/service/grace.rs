@@ -13,7 +13,7 @@ use dohle_base::types::{Offset, PartitionId, TimestampMs, TopicId};
 use dohle_controller::command::ApiError;
 use dohle_controller::deleted_topics::{Coverage, DeletedTopic, backup_period_ms};
 use dohle_controller::kept_topics::KeptTopic;
-use dohle_controller::records::services::OpaqueRecord;
+use dohle_controller::records::services::ServiceRecord;
 use dohle_controller::tiers::{TierChange, cluster_directory};
 use dohle_controller::{MetadataDelta, MetadataImage, TopicDelta};
 use dohle_node::Node;
@@ -205,7 +205,7 @@ pub(crate) async fn before_retirement(uploader: &Uploader, start: Offset) -> Res
 }
 
 /// Removes the records of topics that neither exist nor are in their grace period.
-pub(crate) async fn remove_orphans<R: OpaqueRecord<Key = TopicId> + Send + Sync>(
+pub(crate) async fn remove_orphans<R: ServiceRecord<Key = TopicId> + Send + Sync>(
     node: &Node,
     image: &MetadataImage,
 ) -> Result<(), ApiError> {
@@ -224,7 +224,6 @@ pub(crate) async fn remove_orphans<R: OpaqueRecord<Key = TopicId> + Send + Sync>
 mod tests {
     use super::*;
     use dohle_controller::command::Command;
-    use dohle_controller::records::services::ServiceRecord as _;
     use dohle_controller::static_options::OwnOptions;
     use dohle_controller::testing::{
         cluster_of, commit, make, publish_options, registration, run, topic,

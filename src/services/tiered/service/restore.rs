@@ -26,7 +26,7 @@ use dohle_base::memory::budget;
 use dohle_base::types::{PartitionId, TimestampMs};
 use dohle_bucket::Bucket;
 use dohle_controller::deleted_topics::DeletedTopic;
-use dohle_controller::records::services::OpaqueRecord as _;
+use dohle_controller::records::services::ServiceRecord as _;
 use dohle_controller::topics::CONSUMER_OFFSETS;
 use dohle_tiered_logic::ErrorKind;
 use dohle_tiered_logic::backup::catalog::Catalog;

@@ -230,6 +230,7 @@ impl World {
             log_start: Offset(ours.start),
             last_fetched_epoch: LeaderEpoch(last_epoch),
             leader_epoch: LeaderEpoch(self.source.epochs[partition]),
+            alert: None,
         };
         let (epoch, end) = theirs.end_of_epoch(last_epoch);
         let diverging = (last_epoch >= 0 && (epoch < last_epoch || end < ours.end())).then(|| {

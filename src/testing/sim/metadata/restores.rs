@@ -186,7 +186,7 @@ impl RestoreWorld {
             _ => restore::skip_leader_epochs(&stored_image(&found), random),
         };
         let mut payload = Vec::new();
-        encode_records(&records, &mut payload);
+        encode_records(&records, stored_image(&found).format(), &mut payload);
         for write in &mut writes {
             if let Write::Append(proposals) = write {
                 let zxid = Zxid(proposals.last().unwrap().zxid.0 + 1);

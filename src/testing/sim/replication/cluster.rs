@@ -18,7 +18,6 @@ use dohle_base::types::{LeaderEpoch, NodeId, TimestampMs, TopicId};
 use dohle_controller::command::{Command, RegisterBroker, Reply};
 use dohle_controller::features::ELIGIBLE_LEADER_REPLICAS;
 use dohle_controller::image::MetadataImage;
-use dohle_controller::quorum::AlterQuorum;
 use dohle_controller::records::{ConfigResourceType, DirectoryId, FeatureLevelRecord, Record};
 use dohle_controller::testing::{cluster_of, commit, partition_of, registration, run};
 use dohle_controller::{MetadataDelta, PartitionState};
@@ -517,7 +516,7 @@ impl Cluster {
         }
         for (zxid, at, command) in ensemble.run_until(self.now) {
             let is_isr = matches!(command, Command::AlterPartition(_))
-                || AlterQuorum::of(&command).is_some();
+                || matches!(command, Command::AlterQuorum(_));
             let is_registered = matches!(command, Command::RegisterBroker(_));
             self.decide(command);
             ensemble.has_decided(self.versions.len(), zxid);

@@ -15,9 +15,8 @@ use dohle_controller::command::{
     CreatableTopic, Lack, RegisterBroker, ReplicaAssignment, Reply,
 };
 use dohle_controller::delta::ConfigResource;
+use dohle_controller::quorum::AlterQuorum;
 use dohle_controller::quorum::mutation::QuorumMutation;
-use dohle_controller::quorum::{AlterQuorum, QuorumSet};
-use dohle_controller::records::services::ServiceRecord;
 use dohle_controller::records::{ConfigResourceType, PartitionChangeRecord, Record};
 use dohle_controller::testing::{commit, decided, registration};
 use dohle_partition_driver::isr_sender::in_command;
@@ -79,7 +78,7 @@ impl Cluster {
         if QuorumMutation::FencingClearsSet.is_enabled()
             && matches!(command, Command::ChangeBroker(_))
         {
-            records.push(QuorumSet::to_record(&(self.topic(), PartitionId(0)), None));
+            records.push(Record::QuorumSet((self.topic(), PartitionId(0)), None));
         }
         let delta = commit(&mut self.image, &records);
         self.publish(delta);

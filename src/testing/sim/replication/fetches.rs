@@ -255,6 +255,7 @@ impl SimNode {
             broker_epoch,
             offset: position.offset,
             log_start: position.log_start,
+            alert: position.alert,
         };
         let read = match read {
             Ok(read) => read,
@@ -281,7 +282,7 @@ impl SimNode {
         let diverging = read.diverging;
         if let Some((_, cut)) = diverging.filter(|_| mutation.yields()) {
             let theirs = (position.last_fetched_epoch, position.offset);
-            if FollowerAlert::of(position.log_start) == Some(FollowerAlert::RefusesTruncation) {
+            if position.alert == Some(FollowerAlert::RefusesTruncation) {
                 partition.on_truncation_refused(from);
             }
             partition.before_cut(from, theirs, cut).ok()?;

@@ -138,11 +138,11 @@ impl HealthWorld {
             partition.check_isolation(standing, SILENT_MS, &[]);
         }
         let broker = cluster.image.broker(NodeId(node.id)).unwrap();
-        let entries = disk_health::encode(node.directories().into_iter().map(|id| (id, health)));
+        let entries = disk_health::unhealthy(node.directories().into_iter().map(|id| (id, health)));
         let ensemble = cluster.ensemble.as_ref();
         let is_busy = ensemble.is_some_and(|ensemble| ensemble.has_request_from(at));
-        if is_connected && !is_busy && broker.cordoned_directories != entries {
-            let command = disk_health::report(broker, entries);
+        if is_connected && !is_busy && broker.disk_health != entries {
+            let command = disk_health::report(broker, Vec::new(), entries);
             count("health reports", 1);
             cluster.note(at, format_args!("reports {health:?}"));
             cluster.call_controller(at, command);

@@ -95,6 +95,7 @@ impl World {
                     cordoned_directories: None,
                     draining: None,
                     unsettled: None,
+                    disk_health: None,
                 }));
             }
         }

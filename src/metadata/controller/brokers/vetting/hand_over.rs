@@ -14,24 +14,17 @@ use crate::decide::Settings;
 use crate::image::MetadataImage;
 use crate::partitions::partition_change::{Election, PartitionChange, Rules};
 use crate::records::Record;
-use crate::records::services::{ServiceRecord, command_for};
 use dohle_base::types::{NodeId, PartitionId, TopicId, Zxid};
 
-#[derive(Debug, Clone, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct HandOver {
     #[n(0)]
-    broker: NodeId,
+    pub(crate) broker: NodeId,
     #[n(1)]
     epoch: Zxid,
     /// The partitions that have records above the high watermark, and no follower in the ISR. A successor would truncate all that was written since it left.
     #[n(2)]
     kept: Vec<(TopicId, PartitionId)>,
-}
-
-/// Names the command. No such record is stored.
-impl ServiceRecord for HandOver {
-    const NAME: &'static str = "broker.hand.over";
-    type Key = NodeId;
 }
 
 impl HandOver {
@@ -58,7 +51,7 @@ impl HandOver {
             kept,
         };
         let records = command.decide(image, settings).ok()?;
-        (!records.is_empty()).then(|| command_for::<Self>(&broker, &command))
+        (!records.is_empty()).then_some(Command::HandOver(command))
     }
 
     pub(crate) fn decide(

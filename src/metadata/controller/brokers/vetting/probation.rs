@@ -11,7 +11,7 @@ use super::store::StoreReport;
 use crate::command::{Command, RegisterBroker};
 use crate::configs::previous_release::RetentionOptions;
 use crate::image::MetadataImage;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use crate::records::{DirectoryId, Record};
 use crate::static_options::StaticOptions;
 use dohle_base::types::NodeId;
@@ -31,8 +31,6 @@ impl ServiceRecord for Probation {
     type Key = NodeId;
 }
 
-impl OpaqueRecord for Probation {}
-
 #[derive(Debug, Default, Encode, Decode)]
 struct RemovedDirectories(#[n(0)] Vec<DirectoryId>);
 
@@ -41,9 +39,7 @@ impl ServiceRecord for RemovedDirectories {
     type Key = ();
 }
 
-impl OpaqueRecord for RemovedDirectories {}
-
-fn stored<R: OpaqueRecord>(image: &MetadataImage, key: &R::Key) -> Option<R> {
+fn stored<R: ServiceRecord>(image: &MetadataImage, key: &R::Key) -> Option<R> {
     image.service_record(key).ok().flatten()
 }
 
@@ -93,7 +89,10 @@ fn on_registration(image: &MetadataImage, command: &RegisterBroker) -> Option<Re
 }
 
 fn on_removal(image: &MetadataImage, id: NodeId) -> Vec<Record> {
-    fn removal<R: OpaqueRecord<Key = NodeId>>(image: &MetadataImage, id: NodeId) -> Option<Record> {
+    fn removal<R: ServiceRecord<Key = NodeId>>(
+        image: &MetadataImage,
+        id: NodeId,
+    ) -> Option<Record> {
         image
             .has_service_record::<R>(&id)
             .then(|| R::to_record(&id, None))

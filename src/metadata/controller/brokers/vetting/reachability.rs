@@ -12,7 +12,7 @@ use super::{Objection, store, vetted};
 use crate::command::Command;
 use crate::image::MetadataImage;
 use crate::records::BrokerEndpoint;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Zxid};
 
@@ -49,8 +49,6 @@ impl ServiceRecord for Reachability {
     const NAME: &'static str = "broker.reachability";
     type Key = NodeId;
 }
-
-impl OpaqueRecord for Reachability {}
 
 impl Reachability {
     fn stored(image: &MetadataImage, witness: NodeId) -> Option<Self> {

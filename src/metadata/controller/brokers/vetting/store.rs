@@ -7,7 +7,7 @@ use minicbor::{Decode, Encode};
 use super::reachability::MAX_ERROR_CHARS;
 use crate::command::Command;
 use crate::image::MetadataImage;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use dohle_base::config::scope::STORE;
 use dohle_base::types::NodeId;
 
@@ -24,8 +24,6 @@ impl ServiceRecord for StoreReport {
     const NAME: &'static str = "broker.store";
     type Key = NodeId;
 }
-
-impl OpaqueRecord for StoreReport {}
 
 /// The result of a broker's search for the published segment lists.
 #[derive(Debug, Clone, Copy)]

@@ -105,7 +105,7 @@ proptest! {
                 records.extend(decision.records);
                 heard = commit_into(&mut image, &records, heard);
                 let mut payload = Vec::new();
-                crate::image::snapshot::encode_records(&records, &mut payload);
+                crate::image::snapshot::encode_records(&records, image.format(), &mut payload);
                 log.push((image.applied(), payload));
             }
             if index == snapshot_at {

@@ -356,6 +356,7 @@ mod tests {
                 cordoned_directories: None,
                 draining: Some(true),
                 unsettled: None,
+                disk_health: None,
             };
             commit(&mut image, &[Record::BrokerChange(draining)]);
             let command = stuck(&image).0;

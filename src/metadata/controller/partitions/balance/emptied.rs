@@ -12,7 +12,7 @@ use crate::command::Command;
 use crate::image::MetadataImage;
 use crate::partitions::replay_on_scratch;
 use crate::records::Record;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use dohle_base::internal_topics;
 use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
@@ -27,8 +27,6 @@ impl ServiceRecord for EmptiedBrokers {
     const NAME: &'static str = "emptied.brokers";
     type Key = ();
 }
-
-impl OpaqueRecord for EmptiedBrokers {}
 
 fn marked(image: &MetadataImage) -> BTreeSet<NodeId> {
     let stored: Option<EmptiedBrokers> = image.service_record(&()).ok().flatten();

@@ -10,7 +10,7 @@ use crate::command::{Command, Reply};
 use crate::decide::Decision;
 use crate::image::MetadataImage;
 use crate::records::Record;
-use crate::records::services::{OpaqueRecord, ServiceRecord};
+use crate::records::services::ServiceRecord;
 use dohle_base::types::{PartitionId, TopicId};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
@@ -24,8 +24,6 @@ impl ServiceRecord for ManualPlacement {
     /// The topic id.
     type Key = String;
 }
-
-impl OpaqueRecord for ManualPlacement {}
 
 impl ManualPlacement {
     pub fn of(image: &MetadataImage, topic: TopicId) -> Self {

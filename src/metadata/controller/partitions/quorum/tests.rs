@@ -6,6 +6,7 @@ use crate::command::{ElectLeaders, ElectionType, InSyncReplica, PartitionIsr, Re
 use crate::records::DirectoryId;
 use crate::testing::{cluster_of, commit, fence, partition_of, registration, restarted, run};
 use dohle_base::error::ErrorCode;
+use dohle_base::types::PartitionId;
 
 const REPLACE: Option<QuorumChange> = Some(QuorumChange::Replace);
 const CLEAR: Option<QuorumChange> = Some(QuorumChange::Clear);

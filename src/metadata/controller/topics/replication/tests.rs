@@ -271,6 +271,7 @@ fn replica_that_a_topic_has_gained_does_not_block_a_drain() {
         cordoned_directories: None,
         draining: Some(true),
         unsettled: None,
+        disk_health: None,
     };
     commit(&mut image, &[Record::BrokerChange(draining)]);
     let stuck = [(NodeId(1), image.topic_id("t").unwrap(), PartitionId(0))];

@@ -1,4 +1,5 @@
 use super::*;
+use dohle_zab::PROTOCOL_VERSION;
 use dohle_zab::Voter;
 
 fn terms(node: i32, to: i32) -> Terms {

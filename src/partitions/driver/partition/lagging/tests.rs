@@ -6,8 +6,8 @@ use super::*;
 use crate::tests::read_committed::{ME, partition_of, plain};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId};
+use dohle_controller::Record;
 use dohle_controller::quorum::{QuorumChange, QuorumSet};
-use dohle_controller::records::services::ServiceRecord;
 use dohle_controller::testing;
 use dohle_host::clock::testing::SIMULATED;
 use dohle_host::sharing::Application;
@@ -24,7 +24,7 @@ fn leader(topic: &str, followers_serve: bool) -> Arc<Partition> {
         members: [1, 2, 3].into(),
         term: image.partition("t", key.1).unwrap().reign(),
     };
-    testing::commit(&mut image, &[QuorumSet::to_record(&key, Some(&set))]);
+    testing::commit(&mut image, &[Record::QuorumSet(key, Some(set.clone()))]);
     let partition = partition_of(topic, &[("min.insync.replicas", "2")]);
     let changes = Arc::new(IsrChanges::new(30_000, followers_serve));
     partition.on_metadata(image.partition("t", key.1).unwrap(), ME, &changes);
@@ -41,6 +41,7 @@ fn fetch(partition: &Arc<Partition>, node: i32, offset: i64) {
         broker_epoch: 1,
         offset: Offset(offset),
         log_start: Offset::ZERO,
+        alert: None,
     };
     partition.on_pipelined_fetch(fetch, None);
 }
@@ -124,7 +125,7 @@ fn an_unconfirmed_leader_is_reviewed_once_after_the_members_have_fetched() {
         members: [1, 2, 3].into(),
         term: LeaderEpoch::UNKNOWN,
     };
-    testing::commit(&mut image, &[QuorumSet::to_record(&key, Some(&set))]);
+    testing::commit(&mut image, &[Record::QuorumSet(key, Some(set.clone()))]);
     let partition = partition_of("t", &[("min.insync.replicas", "2")]);
     let changes = Arc::new(IsrChanges::default());
     partition.become_led(NodeId::NONE, LeaderEpoch::UNKNOWN, ME);

@@ -38,6 +38,7 @@ fn fetches(partition: &Arc<Partition>, node: i32, offset: i64) {
         broker_epoch: 1,
         offset: Offset(offset),
         log_start: Offset(0),
+        alert: None,
     });
 }
 

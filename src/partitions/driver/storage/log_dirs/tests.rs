@@ -203,6 +203,7 @@ async fn a_failed_flush_takes_its_directory_offline_and_fails_its_waiters_immedi
             current_leader_epoch: LeaderEpoch::UNKNOWN,
             last_fetched_epoch: LeaderEpoch::UNKNOWN,
             log_start_offset: Offset::ZERO,
+            alert: None,
         },
         partition: Ok(Arc::clone(&u)),
     };

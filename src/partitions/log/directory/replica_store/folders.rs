@@ -5,11 +5,17 @@
 
 use uuid::Uuid;
 
+use super::kept::{DESCRIPTION, NEXT_DESCRIPTION, NEXT_SEGMENT};
+use super::stray_list::KEEP_MARKER;
 use crate::directory::checkpoint::{self, LEADER_EPOCHS, PARTITION_METADATA};
 use crate::directory::log_manager::ZAB_DIR;
 use crate::integrity::manifest_additions::ADDITIONS;
 use crate::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST};
+use crate::partition::sync_stamp::SYNC_STAMP;
+use crate::producers::earlier_batches::EARLIER_BATCHES;
+use crate::producers::expiry_marker::EXPIRY_MARKER;
 use crate::producers::producer_recovery::STAGED_SNAPSHOT;
+use crate::startup::resume_point::RESUME_POINT;
 use dohle_base::config::table_options::TABLES_DIR;
 use dohle_base::disk::storage::DirEntry;
 use dohle_base::types::{TopicId, TopicPartition};
@@ -20,13 +26,27 @@ pub(crate) const FUTURE_SUFFIX: &str = "-future";
 const LONGEST_NAME: usize = 255;
 
 /// The suffixes of a segment's files and related files, including those that are being replaced.
-const SEGMENT_FILES: [&str; 6] = [
+const SEGMENT_FILES: [&str; 7] = [
     ".log",
     ".index",
     ".timeindex",
     ".txnindex",
     ".snapshot",
     ".replaces",
+    EARLIER_BATCHES,
+];
+/// The files of a log that Kafka does not have.
+const OWN_FILES: [&str; 10] = [
+    MANIFEST,
+    NEXT_MANIFEST,
+    ADDITIONS,
+    RESUME_POINT,
+    EXPIRY_MARKER,
+    SYNC_STAMP,
+    DESCRIPTION,
+    NEXT_DESCRIPTION,
+    NEXT_SEGMENT,
+    KEEP_MARKER,
 ];
 const UNFINISHED: [&str; 4] = [".deleted", ".cleaned", ".swap", ".tmp"];
 
@@ -66,6 +86,11 @@ pub(super) fn named(name: &str) -> Named {
     }
 }
 
+/// Whether this is the name of a log, whether or not the log is in use.
+pub(crate) fn is_log_folder(name: &str) -> bool {
+    !matches!(named(name), Named::KnownNonLog | Named::Other)
+}
+
 /// The partition of a log, of a future replica or of a stray.
 pub(super) fn log_of(name: &str) -> Option<TopicPartition> {
     match named(name) {
@@ -95,11 +120,11 @@ fn is_retired(name: &str, suffix: &str) -> bool {
 pub(super) fn holds_only_a_log(entries: &[DirEntry]) -> bool {
     entries
         .iter()
-        .all(|entry| !entry.is_dir && is_log_folder(&entry.name))
+        .all(|entry| !entry.is_dir && is_log_file(&entry.name))
 }
 
-fn is_log_folder(name: &str) -> bool {
-    if [MANIFEST, NEXT_MANIFEST, ADDITIONS].contains(&name) || STAGED_SNAPSHOT.contains(&name) {
+fn is_log_file(name: &str) -> bool {
+    if OWN_FILES.contains(&name) || STAGED_SNAPSHOT.contains(&name) {
         return true;
     }
     let finished = UNFINISHED

@@ -37,11 +37,11 @@ use dohle_base::disk::storage::{File, OpenMode, Storage, write_atomically};
 use dohle_base::kept_log::{KeptKind, KeptLog, KeptSegment};
 use dohle_base::types::{Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
 
-/// Release 0.6 expects this name. An adopted log keeps the file, in case a crash undoes its rename.
-pub(crate) const DESCRIPTION: &str = "00000000000000000000.log.tmp";
-const NEXT_DESCRIPTION: &str = "00000000000000000001.log.tmp";
+/// An adopted log keeps the file, in case a crash undoes its rename.
+pub(crate) const DESCRIPTION: &str = "kept-log";
+pub(super) const NEXT_DESCRIPTION: &str = "kept-log.tmp";
 /// A segment that is about to replace its earlier copy.
-const NEXT_SEGMENT: &str = "00000000000000000002.log.tmp";
+pub(super) const NEXT_SEGMENT: &str = "kept-segment.tmp";
 const MAGIC: &[u8] = b"DKL\x01";
 
 type Key = (TopicId, PartitionId);

@@ -115,6 +115,7 @@ impl LogManager {
     /// Fails with a `MissingFile` in any online directory, and changes no file but the journal's links. `load` calls this too; call it earlier if other
     /// code reads the journal first.
     pub fn check_files(&self) -> Result<(), OpenError> {
+        self.check_formats()?;
         self.for_each_online(|dir| {
             let store = self.store_of(dir.path());
             store.map_err(OpenError::at(dir.path()))?.check_run_number()

@@ -14,8 +14,8 @@ use dohle_base::disk::{is_path_error, log_dir_storage::is_damage};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
 use dohle_protocol::record_batch::HEADER_BYTES;
 
-/// An empty file that protects a stray. Every release deletes a file of this name when it opens the directory as a log.
-const KEEP_MARKER: &str = "00000000000000000000.log.tmp";
+/// An empty file that protects a stray.
+pub(crate) const KEEP_MARKER: &str = "keep-stray";
 
 #[derive(Debug, Clone)]
 pub struct Stray {

@@ -285,16 +285,16 @@ fn a_roll_leaves_kafkas_files() {
             "00000000000000000000.index",
             "00000000000000000000.log",
             "00000000000000000000.timeindex",
+            "00000000000000000003.batches",
             "00000000000000000003.index",
             "00000000000000000003.log",
             "00000000000000000003.snapshot",
-            "00000000000000000003.snapshot.tmp",
             "00000000000000000003.timeindex",
+            "00000000000000000006.batches",
             "00000000000000000006.snapshot",
-            "00000000000000000006.snapshot.tmp",
             "leader-epoch-checkpoint",
-            "segments.manifest.next.tmp",
-            "segments.manifest.tmp",
+            "segments.manifest",
+            "segments.manifest.next",
         ]
     );
 }

@@ -10,18 +10,20 @@ use super::{Generation, KEPT_GENERATIONS, list_all};
 use crate::layout::finished_key;
 use crate::objects::Objects;
 use crate::{ErrorKind, TierError, sealed};
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::cold::CollectMap;
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides, ConfigType, broker_options};
 use dohle_base::types::{LeaderEpoch, ProducerId, TimestampMs, TopicId};
 use dohle_controller::cluster_options::StoredOptions;
 use dohle_controller::configs::defaults::{self, TopicDefaults};
 use dohle_controller::deleted_topics::{GRACE_OPTION, TopicDefinition};
+use dohle_controller::previous_release::stored_record;
 use dohle_controller::records::ConfigResourceType;
-use dohle_controller::records::services::{OpaqueRecord, ServiceRecord};
+use dohle_controller::records::services::ServiceRecord;
 use dohle_controller::security_image::SecurityRecord;
 use dohle_controller::topic_restore::is_loading;
 use dohle_controller::topics::{TRANSACTION_STATE, is_internal};
-use dohle_controller::{MetadataImage, Record, TopicImage, restore};
+use dohle_controller::{MetadataImage, Record, TopicImage, migrate, restore};
 
 const SUFFIX: &str = ".metadata";
 /// The start of an entry in `SavedMetadata::omitted`. It is part of the stored format.
@@ -79,8 +81,8 @@ pub struct SavedMetadata {
     pub cluster_id: String,
     #[n(1)]
     pub topics: Vec<SavedTopic>,
-    /// Configs, ACLs, quotas and the opaque records of services.
-    #[n(2)]
+    /// Configs, ACLs, quotas and the records of services.
+    #[cbor(n(2), decode_with = "decode_records")]
     pub records: Vec<Record>,
     #[n(3)]
     pub next_producer_id: ProducerId,
@@ -90,6 +92,14 @@ pub struct SavedMetadata {
     /// The values of `RETENTION_OPTIONS` in topics that do not set them, and those of `FILE_OPTIONS`. A backup may have none.
     #[n(5)]
     pub defaults: Option<BTreeMap<String, String>>,
+}
+
+fn decode_records<C>(
+    decoder: &mut minicbor::Decoder<'_>,
+    context: &mut C,
+) -> Result<Vec<Record>, minicbor::decode::Error> {
+    let stored: Vec<Record> = decoder.decode_with(context)?;
+    Ok(stored.into_iter().map(migrate::records::record).collect())
 }
 
 fn is_public_broker_option(key: &str) -> bool {
@@ -346,7 +356,7 @@ pub async fn load(store: &impl Objects, cluster: &str) -> Result<LoadedMetadata,
 pub async fn store(
     store: &impl Objects,
     cluster: &str,
-    saved: &SavedMetadata,
+    (saved, format): (&SavedMetadata, ClusterFormat),
     applied: u64,
     now: TimestampMs,
 ) -> Result<(), TierError> {
@@ -362,7 +372,14 @@ pub async fn store(
     }
     .key(&directory, SUFFIX);
     if !is_current {
-        store.put(&key, sealed::seal(&(now, saved))).await?;
+        let records = saved.records.iter();
+        let stored = SavedMetadata {
+            records: records
+                .map(|it| stored_record(it, format).into_owned())
+                .collect(),
+            ..saved.clone()
+        };
+        store.put(&key, sealed::seal(&(now, stored))).await?;
     }
     let mut listed = list_all(store, &directory).await?;
     listed.retain(|key| finished_key(key).ends_with(SUFFIX));
@@ -480,8 +497,6 @@ mod tests {
         const NAME: &'static str = "counter";
         type Key = ();
     }
-
-    impl OpaqueRecord for Counter {}
 
     #[test]
     fn the_records_of_services_are_restored() {

@@ -737,16 +737,30 @@ fn the_metadata_has_no_secrets_and_a_stale_broker_cannot_replace_it() {
         (saved.records.as_slice(), saved.omitted.len()),
         (&records[..1], 3)
     );
-    ready(metadata::store(&broker, "c/", &stale, 1, TimestampMs(1))).unwrap();
+    ready(metadata::store(
+        &broker,
+        "c/",
+        (&stale, Default::default()),
+        1,
+        TimestampMs(1),
+    ))
+    .unwrap();
     let interrupted = format!("{}.upload", broker.keys("")[0]);
     ready(broker.put(&interrupted, Bytes::new())).unwrap();
-    ready(metadata::store(&broker, "c/", &saved, 9, TimestampMs(1))).unwrap();
+    ready(metadata::store(
+        &broker,
+        "c/",
+        (&saved, Default::default()),
+        9,
+        TimestampMs(1),
+    ))
+    .unwrap();
     for applied in 2..5 {
         assert!(
             ready(metadata::store(
                 &broker,
                 "c/",
-                &stale,
+                (&stale, Default::default()),
                 applied,
                 TimestampMs(2)
             ))

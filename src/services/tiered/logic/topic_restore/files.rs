@@ -17,7 +17,7 @@ use dohle_base::types::{
     LeaderEpoch, NodeId, Offset, PartitionId, ProducerEpoch, ProducerId, TimestampMs, TopicId,
 };
 use dohle_controller::kept_topics::KeptPartition;
-use dohle_controller::records::services::{OpaqueRecord, ServiceRecord};
+use dohle_controller::records::services::ServiceRecord;
 use dohle_controller::topic_restore::Holders;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::stored_prefix;
@@ -82,8 +82,6 @@ impl ServiceRecord for PendingOffsets {
     const NAME: &'static str = "transient.restore.offsets";
     type Key = (TopicId, PartitionId);
 }
-
-impl OpaqueRecord for PendingOffsets {}
 
 impl PendingOffsets {
     /// Well below the size limit of a metadata command.

@@ -9,7 +9,7 @@ use crate::TierKey;
 use dohle_base::cold::ColdSort;
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_controller::kept_topics::Trim;
-use dohle_controller::records::services::{OpaqueRecord, ServiceRecord};
+use dohle_controller::records::services::ServiceRecord;
 
 /// DeleteRecords requests count as one accident if they follow each other within this time.
 const MAX_PAUSE_MS: i64 = 10_000;
@@ -58,8 +58,6 @@ impl ServiceRecord for LastTrim {
     const NAME: &'static str = "transient.last.trim";
     type Key = TierKey;
 }
-
-impl OpaqueRecord for LastTrim {}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StartingPoint {

@@ -17,7 +17,7 @@ use dohle_controller::command::ApiError;
 use dohle_controller::deleted_topics::{DeletedTopic, GRACE_OPTION, is_restorable};
 use dohle_controller::kept_topics::{DELETION_GRACE_OPTION, KeptTopic, PurgedTopic, Trim, Trims};
 use dohle_controller::records::ConfigResourceType;
-use dohle_controller::records::services::OpaqueRecord;
+use dohle_controller::records::services::ServiceRecord;
 use dohle_controller::topics::is_internal;
 use dohle_node::Node;
 use dohle_node::hooks::{DeletionHook, PlannedTrim, RefusedDeletion};
@@ -71,7 +71,7 @@ pub(crate) fn is_enabled(node: &Node, image: &MetadataImage) -> bool {
 }
 
 /// Changes a record, and repeats that if another broker has changed it meanwhile.
-pub(crate) async fn update<R: OpaqueRecord + PartialEq + Clone>(
+pub(crate) async fn update<R: ServiceRecord + PartialEq + Clone>(
     node: &Node,
     key: &R::Key,
     change: impl Fn(Option<R>) -> Option<R>,
@@ -128,7 +128,7 @@ pub(crate) async fn maintain(node: &Node, in_use: &BTreeSet<TopicId>) -> Result<
 }
 
 /// Skips a record that has changed since `seen`, because a partition that is trimmed constantly must not delay the others.
-async fn replace_all<R: OpaqueRecord>(
+async fn replace_all<R: ServiceRecord>(
     node: &Node,
     seen: &MetadataImage,
     changes: Vec<(R::Key, Option<R>)>,

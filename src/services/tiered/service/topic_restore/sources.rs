@@ -24,7 +24,7 @@ use dohle_controller::deleted_topics::{
 };
 use dohle_controller::kept_topics::{KeptTopic, Trims};
 use dohle_controller::records::ConfigResourceType;
-use dohle_controller::records::services::OpaqueRecord as _;
+use dohle_controller::records::services::ServiceRecord as _;
 use dohle_controller::tiers::cluster_directory;
 use dohle_controller::topics::is_internal;
 use dohle_tiered_logic::TierError;

@@ -131,7 +131,7 @@ impl Harm {
         if !matches!(kind, Kind::Missing | Kind::Unreadable) {
             overwrite(disk, &file, &bytes);
         }
-        // Sometimes remove the manifest too. It can be missing after an upgrade, or after a job has deleted `*.tmp`.
+        // Sometimes remove the manifest too. It can be missing after an upgrade.
         if is_closed && occasion != NodeCondition::Running && position.is_multiple_of(3) {
             let manifests = files.keys().filter(|path| is_named(path, "manifest"));
             manifests.for_each(|path| remove(disk, path));

@@ -77,6 +77,7 @@ fn request_of(next: NextFetch, max_bytes: impl Fn(FollowedPartition) -> i32) -> 
             current_leader_epoch: position.leader_epoch,
             last_fetched_epoch: position.last_fetched_epoch,
             log_start_offset: position.log_start,
+            alert: position.alert,
         };
         (key(partition), request)
     });

@@ -102,7 +102,7 @@ fn a_change_to_any_file_invalidates_the_entry() {
         summarize(&logs.stores()[0], &log);
         assert_eq!(
             is_trusted(&logs),
-            file.name.ends_with("4.snapshot") || file.name == "segments.manifest.tmp",
+            file.name.ends_with("4.snapshot") || file.name == "segments.manifest",
             "{file:?}"
         );
         fs::write(&path, &bytes).unwrap();
