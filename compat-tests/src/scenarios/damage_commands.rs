@@ -171,7 +171,8 @@ fn running() -> Result<()> {
     expect(dohle(&cluster, &args)?, true, &[])?;
     wait_until_repaired(&segment, "t-40")?;
     ensure!(scrubbed()? > 0.0);
-    Ok(())
+    // The partition is idle, so the repaired followers must report that they are intact.
+    super::replication::wait_until_in_sync(&cluster, "t")
 }
 
 fn write_keyed(address: &str, key: &str, value: &str) -> Result<()> {

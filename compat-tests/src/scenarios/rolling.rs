@@ -65,6 +65,8 @@ fn from_older(older: &Path) -> Result<()> {
         }
         ensure!(!is_converted(cluster, 1)?);
         finish(cluster)?;
+        wait_until_in_sync(cluster, TOPIC)?;
+        rejects(cluster, older, 2)?;
         restarts.extend(in_turn(cluster, current)?);
         Ok(restarts)
     })?;
@@ -72,16 +74,19 @@ fn from_older(older: &Path) -> Result<()> {
     create(&cluster.bootstrap(), "new", PARTITIONS)?;
     wait_until_in_sync(cluster, "new")?;
 
-    stop(cluster, 1, Signal::TERM)?;
     ensure!(is_converted(cluster, 1)?);
-    let mut command = Command::new(older);
-    let output = command
-        .current_dir(cluster.node_dir(1))
-        .arg("dohle.toml")
-        .output()?;
+    rejects(cluster, older, 1)
+}
+
+/// Checks that the older release refuses to start on a node's files, and that the current one then starts.
+fn rejects(cluster: &Cluster, older: &Path, node: u16) -> Result<()> {
+    stop(cluster, node, Signal::TERM)?;
+    let mut command = Command::new("timeout");
+    command.arg("30").arg(older).arg("dohle.toml");
+    let output = command.current_dir(cluster.node_dir(node)).output()?;
     let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(error.contains("written by a newer release"), "{error}");
-    restart_one(cluster, current, 1)
+    ensure!(error.contains("written by a newer"), "{error}");
+    restart_one(cluster, &binary::dohle()?, node)
 }
 
 /// Kills all nodes while the upgrade is being finished, and again while they start and convert their directories.
@@ -159,7 +164,10 @@ fn kept_topic(older: &Path) -> Result<()> {
         let mut node = start_older(&cluster, older)?;
         let topics = requests::topics(&address, wait::SOON)?;
         ensure!(topics.iter().all(|name| name != "orders"), "{topics:?}");
-        process::run(Command::new(older).args(restore))?;
+        // A node that has just started asks for a retry.
+        wait::eventually("the older release restores the topic", || {
+            process::run(Command::new(older).args(restore))
+        })?;
         ensure!(spoken::read(&address, "orders")? == written);
         let request = spoken::offset_fetch("readers", "orders");
         let response = spoken::settled(&address, "OffsetFetch", 7, &request)?;

@@ -1,5 +1,6 @@
 //! Decides when to take a snapshot of the image, which bounds the log.
 
+use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::types::Zxid;
 use dohle_controller::MetadataImage;
 
@@ -12,6 +13,8 @@ pub(crate) struct Snapshots {
     stored: Zxid,
     /// The snapshot in progress. Stays set until the log has been shortened, because the log's size would trigger another snapshot.
     taking: Option<Zxid>,
+    /// The end of an upgrade needs a snapshot, because an older binary refuses to start only if it cannot read that.
+    is_upgrading: bool,
 }
 
 impl Snapshots {
@@ -23,6 +26,7 @@ impl Snapshots {
             log_bytes: 0,
             stored: image.applied(),
             taking: None,
+            is_upgrading: false,
         }
     }
 
@@ -36,9 +40,15 @@ impl Snapshots {
 
     /// Returns whether a snapshot of `image` begins now.
     pub(crate) fn begin_if_due(&mut self, image: &MetadataImage) -> bool {
+        if self.taking.is_some() {
+            return false;
+        }
+        let is_upgrading =
+            image.format() < ClusterFormat::Current && !image.cluster_id().is_empty();
+        let is_finished = std::mem::replace(&mut self.is_upgrading, is_upgrading) && !is_upgrading;
         // No snapshot can replace proposals that are not committed yet.
-        let shortens_log = self.log_bytes >= self.after_bytes && image.applied() > self.stored;
-        let is_due = self.taking.is_none() && shortens_log;
+        let is_due =
+            (self.log_bytes >= self.after_bytes || is_finished) && image.applied() > self.stored;
         if is_due {
             self.taking = Some(image.applied());
         }

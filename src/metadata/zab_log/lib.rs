@@ -154,7 +154,7 @@ impl ZabLog {
             return Err(ZabLogError::TooLarge(size));
         }
         if self.format == ClusterFormat::Previous
-            && previous_release::format_of(&*self.storage, &self.dir) == ClusterFormat::Current
+            && previous_release::is_converted(&*self.storage, &self.dir)
         {
             self.convert(first.zxid)?;
         } else if self.open.as_ref().is_none_or(OpenSegment::is_full) {

@@ -9,7 +9,7 @@ use dohle_node::Node;
 /// Sets or removes a record, if it is still the one in `seen`. On success, this node has applied the change.
 ///
 /// Fails with INVALID_UPDATE_VERSION if the record has changed, and with UNSUPPORTED_VERSION if the active controller runs a release without
-/// opaque records.
+/// service records.
 pub async fn replace<R: ServiceRecord>(
     node: &Node,
     seen: &MetadataImage,

@@ -338,8 +338,8 @@ mod tests {
 
     #[test]
     fn every_tool_in_the_manual_is_provided() {
-        // These scripts are not provided as tools: `dohle` itself replaces them, and the container image has its own versions.
-        const BROKER_SCRIPTS: [&str; 2] = ["kafka-server-start", "kafka-storage"];
+        // These scripts are not provided as tools: `dohle` itself replaces them.
+        const BROKER_SCRIPTS: [&str; 3] = ["kafka-server-start", "kafka-storage", "kafka-features"];
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
         let pages = std::fs::read_dir(root.join("docs")).unwrap();
         let pages = pages.map(|entry| entry.unwrap().path());

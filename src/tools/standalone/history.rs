@@ -17,6 +17,8 @@ use dohle_zab_log::ZabLogError;
 use dohle_zab_log::inspection::Inspection;
 use dohle_zab_log::salvage::{ReadableSnapshot, Salvage, salvage};
 
+use dohle_base::cluster_format::ClusterFormat;
+use dohle_base::disk::previous_release::format_of;
 use dohle_metadata_driver::zab_settings;
 use dohle_zab_log::rescue;
 
@@ -76,7 +78,8 @@ impl History {
         let mut history =
             history.map_err(|error| ZabLogError::io(sources.dir, std::io::Error::other(error)))?;
         if let Some(cluster) = sources.cluster {
-            history.ensure_cluster(cluster, config);
+            let log_dir = sources.dir.parent().unwrap_or(sources.dir);
+            history.ensure_cluster(cluster, format_of(&RealStorage, log_dir), config);
         }
         Ok(history)
     }
@@ -139,8 +142,8 @@ impl History {
         Ok(history)
     }
 
-    /// Recreates the first records of `cluster` if they are lost.
-    fn ensure_cluster(&mut self, cluster: &str, config: &BrokerConfig) {
+    /// Recreates the first records of `cluster` if they are lost. `stored` is the format of its files.
+    fn ensure_cluster(&mut self, cluster: &str, stored: ClusterFormat, config: &BrokerConfig) {
         let image = &self.draft.image;
         let is_unnamed = image.cluster_id().is_empty();
         // A node may have bootstrapped a new, empty cluster after losing its metadata. Discard the history of such a cluster.
@@ -157,7 +160,8 @@ impl History {
         let mut features = features::of_a_new_cluster();
         features.retain(|feature| self.draft.image.feature(&feature.name) == 0);
         let format = FormatCluster {
-            format: Some(dohle_controller::releases::NEWEST),
+            format: (stored == ClusterFormat::Current)
+                .then_some(dohle_controller::releases::NEWEST),
             cluster_id: cluster.to_owned(),
             features,
             founding: Some(rand::random()),

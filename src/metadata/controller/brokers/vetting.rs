@@ -3,7 +3,7 @@
 //! The balancer moves nothing to a suspect broker. Elections and the placement of new partitions use it as the last choice, and an operator's
 //! reassignment or election ignores the objection. `MetadataImage::objection` is the only source of the verdict, and depends only on the image.
 //!
-//! | opaque record | writer | contents |
+//! | service record | writer | contents |
 //! | --- | --- | --- |
 //! | `transient.static.options` | each broker, before it registers | its static values of the scoped options (`configs/static_options.rs`) |
 //! | `broker.reachability` | each witness | the brokers to which it cannot connect (`reachability.rs`) |

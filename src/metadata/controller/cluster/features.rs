@@ -101,18 +101,18 @@ pub fn update(
     let updates = command.updates.iter();
     proposed.extend(updates.map(|update| (update.name.as_str(), update.level)));
     let mut levels = Vec::new();
-    let is_format = |update: &&FeatureUpdate| {
-        update.name == FEATURE && u32::try_from(update.level) == Ok(NEWEST)
-    };
-    for update in command.updates.iter().filter(|update| !is_format(update)) {
-        let check = check_update(image, update, &proposed, settings);
+    for update in &command.updates {
+        let check = match update.name.as_str() {
+            FEATURE => releases::check_update(update),
+            _ => check_update(image, update, &proposed, settings),
+        };
         check.map_err(|reason| {
             let of_all =
                 "The update failed for all features since the following feature had an error: ";
             ApiError::new(ErrorCode::InvalidUpdateVersion, format!("{of_all}{reason}"))
         })?;
         // An unchanged level needs no record.
-        if image.feature(&update.name) != update.level {
+        if update.name != FEATURE && image.feature(&update.name) != update.level {
             levels.push(Record::FeatureLevel(FeatureLevelRecord {
                 name: update.name.clone(),
                 level: update.level,

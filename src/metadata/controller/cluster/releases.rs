@@ -29,6 +29,14 @@ impl MetadataImage {
     }
 }
 
+/// Returns the reason if an update of `FEATURE` is invalid.
+pub(crate) fn check_update(update: &FeatureUpdate) -> Result<(), String> {
+    match update.upgrade_type == UPGRADE && u32::try_from(update.level) == Ok(NEWEST) {
+        true => Ok(()),
+        false => Err(format!("{FEATURE} can only be upgraded, to {NEWEST}.")),
+    }
+}
+
 /// Whether these updates ask to finish an upgrade. Kafka's operators finish theirs with `metadata.version`.
 pub fn is_finishing(image: &MetadataImage, updates: &[FeatureUpdate]) -> bool {
     let finishes = |update: &FeatureUpdate| {
@@ -43,7 +51,9 @@ pub fn not_upgraded(node: NodeId, is_absent: bool) -> ApiError {
     let reason = match is_absent {
         true => format!("voter {node} is not connected. Start it with this release, or remove it"),
         false => {
-            format!("node {node} has not been upgraded. Start it with this release, or remove it")
+            format!(
+                "node {node} has not been upgraded. Start it with this release, or remove it with kafka-cluster.sh unregister"
+            )
         }
     };
     let message = format!("The upgrade cannot be finished, because {reason}.");
@@ -87,7 +97,9 @@ mod tests {
             restarted(&mut image, 2, directories);
             let done = Reply::UpdateFeatures(Ok(()));
             assert_eq!(run(&mut image, update(name, level, true)), done);
-            assert_ne!(run(&mut image, update(FEATURE, 13, false)), done);
+            for level in [0, 11, 13] {
+                assert_ne!(run(&mut image, update(FEATURE, level, false)), done);
+            }
             assert_eq!(image.format(), ClusterFormat::Previous);
             for _ in 0..2 {
                 assert_eq!(run(&mut image, update(name, level, false)), done);

@@ -39,7 +39,7 @@ impl StoredOptions {
     }
 }
 
-/// Whether `ClusterOptions` depends on the opaque records with this name.
+/// Whether `ClusterOptions` depends on the service records with this name.
 pub(crate) fn reads(record: &str) -> bool {
     [StoredOptions::NAME, StaticOptions::NAME].contains(&record)
         || previous_release::RECORDS.contains(&record)

@@ -1,7 +1,7 @@
 //! Topic defaults: the values that dohle gives a topic, as opposed to the configs that a user declares. Removing a config restores its topic
 //! default, and DescribeConfigs does not attribute a default to the topic.
 //!
-//! The defaults are an opaque record per topic. `MetadataImage::configs` has the effective values, including the defaults.
+//! The defaults are a service record per topic. `MetadataImage::configs` has the effective values, including the defaults.
 //! For a topic without the record, `TopicDefaults::of` derives it.
 
 use std::collections::{BTreeMap, BTreeSet};

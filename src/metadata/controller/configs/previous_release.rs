@@ -144,11 +144,13 @@ pub(super) fn static_options(
             }
         }
     }
-    let files_ms = files.map_or(0, |own| own.ms);
+    let files_ms = files.map(|own| own.ms);
+    // This record names no process. Without the other period, it may be from the node's next process.
     let bucket_ms = stored::<GracePeriod>(image, id).map(|own| own.ms);
+    let is_longer = |ms: &i64| files_ms.is_some_and(|files_ms| *ms > files_ms);
     for (option, ms) in [
-        (DELETION_GRACE_OPTION, Some(files_ms).filter(|ms| *ms > 0)),
-        (GRACE_OPTION, bucket_ms.filter(|ms| *ms > files_ms)),
+        (DELETION_GRACE_OPTION, files_ms.filter(|ms| *ms > 0)),
+        (GRACE_OPTION, bucket_ms.filter(is_longer)),
     ] {
         // These records include the dynamic configs.
         let ms = ms.filter(|_| dynamic(image, id, option).is_none());
@@ -240,6 +242,35 @@ mod tests {
             run(&mut image, Command::RegisterBroker(broker));
             assert_eq!(is_unsupported(&image, NODE, PROCESS), expected);
             assert!(!is_unsupported(&image, NODE, NEXT_PROCESS));
+        }
+    }
+
+    #[test]
+    fn the_periods_of_the_next_process_are_no_options_of_the_registered_one() {
+        let mut image = cluster_of(&[(1, None)]);
+        let broker = RegisterBroker {
+            incarnation: PROCESS,
+            ..registration(NODE.0, None)
+        };
+        run(&mut image, Command::RegisterBroker(broker));
+        let retention = RetentionOptions::of(PROCESS, &[]);
+        let bucket = GracePeriod {
+            ms: 5,
+            compacts_by_default: false,
+        };
+        for (process, ms, expected) in [(NEXT_PROCESS, 5, None), (PROCESS, 0, Some("5"))] {
+            let files = DeletionPeriod {
+                ms,
+                process: process.as_u64_pair().1,
+            };
+            let records = [
+                RetentionOptions::to_record(&NODE, Some(&retention)),
+                DeletionPeriod::to_record(&NODE, Some(&files)),
+                GracePeriod::to_record(&NODE, Some(&bucket)),
+            ];
+            crate::testing::commit(&mut image, &records);
+            let own = static_options(&image, image.broker(NODE).unwrap()).unwrap();
+            assert_eq!(own.named.get(GRACE_OPTION).map(String::as_str), expected);
         }
     }
 

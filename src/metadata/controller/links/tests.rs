@@ -261,7 +261,7 @@ fn a_topic_that_is_copied_back_has_another_id() {
     assert!(!keeps_id(&deleted, id, 0));
     assert!(keeps_id(&deleted, ID, 0), "another topic with that name");
 
-    // A restore from the bucket keeps only the opaque records.
+    // A restore from the bucket keeps only the service records.
     let mut restored = cluster_of(&[(1, None)]);
     crate::testing::commit(
         &mut restored,

@@ -1,7 +1,7 @@
 //! The topic ids that this cluster has used. An id names one history, so none of them is given to another log.
 //!
 //! Tier heads, objects, the directories of an offline broker and the caches of clients all outlive a topic, and would attach to a new topic with its id.
-//! A deletion therefore leaves a fingerprint of the id. The fingerprints are opaque records, so the backup in the bucket has them too.
+//! A deletion therefore leaves a fingerprint of the id. The fingerprints are service records, so the backup in the bucket has them too.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -33,6 +33,7 @@ use dohle_base::memory::{Purpose, budget};
 use dohle_base::types::Offset;
 use dohle_log::integrity::{Skip, Skipped};
 use dohle_log::{CheckpointKind, LogTask};
+use dohle_partition_logic::repair::FollowerAlert;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REVIEW_EVERY: Duration = Duration::from_millis(100);
@@ -69,8 +70,8 @@ impl Repairs {
 /// A damaged replica.
 struct Watched {
     partition: Arc<Partition>,
-    /// The log start that its fetcher last reported to the leader.
-    reported: Option<Offset>,
+    /// The log start and the alert that its fetcher last reported to the leader.
+    reported: Option<(Offset, Option<FollowerAlert>)>,
 }
 
 /// Repairs a replica now, and abandons the offsets in `skip` that no reachable replica has. Blocks, so it must not run on a worker thread of
@@ -187,8 +188,8 @@ fn review<'scope>(
         return partition.collect_damage();
     };
     let actions = partition.review_damage(committed, running.len() < CONCURRENT_REPAIRS);
-    let log_start = partition.position().map(|position| position.log_start);
-    if std::mem::replace(reported, log_start) != log_start {
+    let report = partition.position().map(|it| (it.log_start, it.alert));
+    if std::mem::replace(reported, report) != report {
         fetchers.report_again(partition);
     }
     let Some(actions) = actions else {

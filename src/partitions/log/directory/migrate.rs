@@ -10,7 +10,6 @@ use super::checkpoint::read_text;
 use super::log_manager::{LogManager, OpenError};
 use super::replica_store::is_log_folder;
 use dohle_base::cluster_format::ClusterFormat;
-use dohle_base::disk::is_disk_full;
 use dohle_base::disk::log_dir::FORMAT_FILE;
 use dohle_base::disk::previous_release::rename_files;
 use dohle_base::disk::storage::{Storage, write_atomically};
@@ -27,18 +26,19 @@ fn convert(storage: &dyn Storage, dir: &Path) -> io::Result<()> {
     let mut folders = storage.list(dir)?;
     folders.retain(|entry| entry.is_dir && is_log_folder(&entry.name));
     for folder in &folders {
-        // The folder stays usable with its old names.
-        if let Err(error) = rename_files(&dir.join(&folder.name)) {
-            dohle_base::info!(dir = %dir.display(), folder = folder.name, %error, "cannot rename the files of a log");
-        }
+        let named =
+            |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", folder.name));
+        rename_files(&dir.join(&folder.name)).map_err(named)?;
     }
     if !folders.is_empty() {
-        // A lost rename is harmless too, and the error may concern an unrelated file.
-        let _ = storage.file_system(dir).and_then(|all| all.sync());
-        dohle_base::info!(dir = %dir.display(), logs = folders.len(), "converted the log directory to storage format {STORAGE_FORMAT}");
+        storage.file_system(dir)?.sync()?;
     }
     let text = format!("{STORAGE_FORMAT}\n");
-    write_atomically(storage, &dir.join(FORMAT_FILE), text.as_bytes())
+    write_atomically(storage, &dir.join(FORMAT_FILE), text.as_bytes())?;
+    if !folders.is_empty() {
+        dohle_base::info!(dir = %dir.display(), logs = folders.len(), "converted the log directory to storage format {STORAGE_FORMAT}");
+    }
+    Ok(())
 }
 
 impl LogManager {
@@ -62,11 +62,11 @@ impl LogManager {
             {
                 return Ok(());
             }
-            match convert(storage, dir) {
-                // A node must start on a full disk, so that it can delete records.
-                Err(error) if is_disk_full(&error) => Ok(()),
-                converted => converted.map_err(OpenError::at(dir)),
+            // The directory stays usable, and a node must start on a full disk or beside a protected folder.
+            if let Err(error) = convert(storage, dir) {
+                dohle_base::warn!(dir = %dir.display(), %error, "cannot convert the log directory to storage format {STORAGE_FORMAT}; the next start tries again");
             }
+            Ok(())
         })
     }
 }

@@ -8,6 +8,7 @@ use std::path::Path;
 use crate::directory::checkpoint::PARTITION_METADATA;
 use crate::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST};
 use crate::integrity::verify::INDEXES;
+use crate::producers::earlier_batches::EARLIER_BATCHES;
 use crate::segment::log_segment::LogSegment;
 use dohle_base::disk::storage::Storage;
 use dohle_base::types::Offset;
@@ -33,7 +34,9 @@ pub(super) fn redo_auxiliary(storage: &dyn Storage, dir: &Path, first: Offset) -
         let is_affected = match stem.parse() {
             Ok(offset) => {
                 Offset(offset) >= first
-                    && (suffix.ends_with("index") || suffix.starts_with("snapshot"))
+                    && (suffix.ends_with("index")
+                        || suffix.starts_with("snapshot")
+                        || entry.name.ends_with(EARLIER_BATCHES))
             }
             Err(_) => [NEXT_MANIFEST, PARTITION_METADATA].contains(&entry.name.as_str()),
         };

@@ -6,9 +6,15 @@ use minicbor::{Decode, Encode};
 use crate::{ErrorKind, TierError};
 
 const VERSION: u8 = 1;
+/// Of objects that contain records of metadata format 12. A reader that lacks those kinds would otherwise take the object for damaged.
+pub const WITH_RECORDS: u8 = 2;
 
 pub fn seal(value: &impl Encode<()>) -> Bytes {
-    let mut bytes = vec![VERSION];
+    seal_as(VERSION, value)
+}
+
+pub fn seal_as(version: u8, value: &impl Encode<()>) -> Bytes {
+    let mut bytes = vec![version];
     // Writing to a vector cannot fail.
     let _ = minicbor::encode(value, &mut bytes);
     let checksum = crc32c::crc32c(&bytes);
@@ -23,7 +29,7 @@ pub fn open<T: for<'a> Decode<'a, ()>>(key: &str, bytes: &[u8]) -> Result<T, Tie
         .filter(|(content, checksum)| crc32c::crc32c(content) == u32::from_be_bytes(**checksum))
         .ok_or_else(|| TierError::damaged(key, "checksum mismatch"))?;
     match content.split_first() {
-        Some((&VERSION, body)) => {
+        Some((&(VERSION | WITH_RECORDS), body)) => {
             minicbor::decode(body).map_err(|error| TierError::damaged(key, &error.to_string()))
         }
         Some((version, _)) => Err(TierError::new(

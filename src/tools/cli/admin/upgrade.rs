@@ -1,6 +1,7 @@
 //! `dohle upgrade finish`: lets a cluster whose nodes all run this release write this release's formats.
 
 use clap::{Args, Subcommand};
+use dohle_base::error::ErrorCode;
 use dohle_client::{Client, Refusal, To};
 use dohle_command::connect::{Cluster, Failure};
 use dohle_command::terminal::{is_confirmed, println_line};
@@ -58,6 +59,11 @@ async fn update_format(client: &Client, validate_only: bool) -> Result<(), Failu
         .with_validate_only(validate_only);
     let response = client.call(To::Controller, &request).await?;
     match Refusal::of(response.error_code, response.error_message.as_deref()) {
+        // A controller of the previous release knows no such feature, and gives no advice.
+        Some(refusal) if refusal.code == ErrorCode::InvalidUpdateVersion => {
+            let refusal = refusal.about("finishing the upgrade");
+            Err(format!("{refusal}\nevery node must run this release first").into())
+        }
         Some(refusal) => Err(refusal.about("finishing the upgrade").into()),
         None => Ok(()),
     }

@@ -507,7 +507,8 @@ fn publish_role(image: &mut MetadataImage, id: i32, is_broker: bool) {
         ConfigResourceType::Broker,
         format!("service/node.options/{id}"),
     );
-    commit(image, &[Record::config(kind, &name, "node.options", value)]);
+    let stored = Record::config(kind, &name, "node.options", value);
+    commit(image, &[crate::migrate::records::record(stored)]);
 }
 
 #[test]

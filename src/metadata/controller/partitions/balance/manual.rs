@@ -1,6 +1,6 @@
 //! Records which partitions a user has placed, so that uneven load does not undo the placement.
 //!
-//! There is one opaque record per topic. A partition loses its mark when the balancer reassigns it.
+//! There is one service record per topic. A partition loses its mark when the balancer reassigns it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -379,7 +379,11 @@ pub async fn store(
                 .collect(),
             ..saved.clone()
         };
-        store.put(&key, sealed::seal(&(now, stored))).await?;
+        let object = match format {
+            ClusterFormat::Previous => sealed::seal(&(now, stored)),
+            ClusterFormat::Current => sealed::seal_as(sealed::WITH_RECORDS, &(now, stored)),
+        };
+        store.put(&key, object).await?;
     }
     let mut listed = list_all(store, &directory).await?;
     listed.retain(|key| finished_key(key).ends_with(SUFFIX));
