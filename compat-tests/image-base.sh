@@ -14,3 +14,5 @@ ln -s /bin/env "$root/usr/bin/env"
 chmod 1777 "$root/tmp"
 echo 'root:x:0:0:root:/root:/bin/sh' >"$root/etc/passwd"
 { ldd "$binary" 2>/dev/null | grep -o '/[^ ]*' || true; } | xargs --no-run-if-empty cp --dereference --parents --target-directory "$root"
+# The loader finds a library outside its default directories only through this cache.
+[ ! -f /etc/ld.so.cache ] || cp /etc/ld.so.cache "$root/etc"
