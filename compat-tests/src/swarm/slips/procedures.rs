@@ -178,6 +178,12 @@ const THREE_NODES: Procedure = Procedure {
     reset: &[],
     has_start_slips: false,
 };
+/// Release 0.6 gives a topic one replica by default.
+const OLDER_NODES: Procedure = Procedure {
+    release: Release::Older,
+    options: "default.replication.factor=3 min.insync.replicas=2",
+    ..THREE_NODES
+};
 const FOUR_NODES: Procedure = Procedure {
     nodes: 4,
     ..THREE_NODES
@@ -449,39 +455,40 @@ const PROCEDURES: &[Procedure] = &[
     Procedure {
         name: "upgrade",
         manual: ("upgrading.md", &["Rolling upgrade"]),
-        release: Release::Older,
         steps: &[
             on(1, InTurn(&[Install(Release::Current), CHECK_FILE], None)),
             on(1, Roll("")),
         ],
-        ..THREE_NODES
+        ..OLDER_NODES
     },
     Procedure {
         name: "upgrade-first-node",
         manual: ("upgrading.md", &["Rolling upgrade"]),
-        release: Release::Older,
         setup: &[on(2, Stop), on(2, Install(Release::Current))],
         steps: &[on(2, Start)],
         has_start_slips: true,
-        ..THREE_NODES
+        ..OLDER_NODES
     },
     Procedure {
         name: "add-newer-broker",
         manual: ("replicas.md", &["Add a node"]),
-        release: Release::Older,
         setup: &[on(4, Install(Release::Current))],
         steps: &[on(4, Start)],
         has_start_slips: true,
-        ..THREE_NODES
+        ..OLDER_NODES
     },
     Procedure {
         name: "roll-back",
         manual: ("upgrading.md", &["Rollback"]),
+        setup: &[
+            on(1, InTurn(&[Install(Release::Current)], None)),
+            on(1, Roll("")),
+        ],
         steps: &[
             on(1, InTurn(&[Install(Release::Older), CHECK_FILE], None)),
             on(1, Roll("")),
         ],
-        ..THREE_NODES
+        ..OLDER_NODES
     },
     Procedure {
         name: "restart-voter",
