@@ -59,7 +59,7 @@ async fn update_format(client: &Client, validate_only: bool) -> Result<(), Failu
         .with_validate_only(validate_only);
     let response = client.call(To::Controller, &request).await?;
     match Refusal::of(response.error_code, response.error_message.as_deref()) {
-        // A controller of the previous release knows no such feature, and gives no advice.
+        // An outdated controller knows no such feature, and gives no advice.
         Some(refusal) if refusal.code == ErrorCode::InvalidUpdateVersion => {
             let refusal = refusal.about("finishing the upgrade");
             Err(format!("{refusal}\nevery node must run this release first").into())
