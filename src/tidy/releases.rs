@@ -4,7 +4,8 @@ use std::path::Path;
 
 use super::{Source, report, sources};
 
-const PHRASES: [&str; 9] = [
+const PHRASES: [&str; 10] = [
+    "earlier dohle",
     "earlier release",
     "early release",
     "old release",

@@ -288,7 +288,7 @@ pub fn unknown(broker: i32) -> Finding {
         cause: format!("the memory use of broker {broker} is unknown"),
         evidence: vec![
             "you lack Describe on the cluster, or the broker did not respond, \
-             or it runs Apache Kafka or an earlier dohle release"
+             or it runs Apache Kafka"
                 .to_owned(),
         ],
         next: format!("check your ACLs, then run `dohle explain broker {broker}`"),

@@ -57,6 +57,7 @@ pub use options::{LinkError, LinkOptions};
 pub use outbound::{Closed, Outbound};
 pub use reach::{LoneNode, RemotePeers};
 
+use dohle_base::config::HostPort;
 use dohle_base::metrics::{Collect, Metrics, Samples, table};
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
@@ -108,12 +109,7 @@ pub struct Address {
 
 impl std::fmt::Display for Address {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Address { host, port } = self;
-        if host.contains(':') {
-            write!(f, "[{host}]:{port}")
-        } else {
-            write!(f, "{host}:{port}")
-        }
+        write!(f, "{}", HostPort::new(&self.host, self.port))
     }
 }
 

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde_json::{Value, json};
 
+use dohle_base::config::HostPort;
 use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 use dohle_zab::founding::{Decision, Missing};
@@ -132,7 +133,7 @@ impl Waiting {
 }
 
 fn address(voter: &Voter) -> String {
-    format!("{}:{}", voter.host, voter.port)
+    HostPort::new(&voter.host, voter.port).to_string()
 }
 
 impl fmt::Display for Waiting {

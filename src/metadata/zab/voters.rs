@@ -10,6 +10,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use uuid::Uuid;
 
 use dohle_base::cold::CollectMap;
+use dohle_base::config::HostPort;
 use dohle_base::types::{NodeId, Zxid};
 
 pub const MAX_VOTERS: usize = 64;
@@ -51,10 +52,8 @@ impl fmt::Display for Voters {
         for (at, (node, voter)) in self.iter().enumerate() {
             let comma = if at == 0 { "" } else { "," };
             write!(f, "{comma}{node}")?;
-            match voter.host.as_str() {
-                "" => {}
-                host if host.contains(':') => write!(f, "@[{host}]:{}", voter.port)?,
-                host => write!(f, "@{host}:{}", voter.port)?,
+            if !voter.host.is_empty() {
+                write!(f, "@{}", HostPort::new(&voter.host, voter.port))?;
             }
         }
         Ok(())

@@ -21,7 +21,7 @@ use crate::registration::{endpoints, report_endpoints};
 use crate::security::{self, Certificates, SecurityError};
 use dohle_api::cluster::controller_port;
 use dohle_base::backoff::Backoff;
-use dohle_base::config::{BrokerConfig, Listener as ListenerConfig, SecurityProtocol};
+use dohle_base::config::{BrokerConfig, HostPort, Listener as ListenerConfig, SecurityProtocol};
 use dohle_base::metrics::{Collect as _, Samples};
 use dohle_connections::listener::{ConnectionCounts, ConnectionSource, Listener, OwnConnections};
 use dohle_data_plane::advertised_listener;
@@ -145,7 +145,7 @@ fn bind_one(addresses: &[SocketAddr], config: &BrokerConfig) -> std::io::Result<
 fn address_error(listener: &ListenerConfig, error: &std::io::Error) -> BrokerError {
     BrokerError::Address {
         key: "listeners",
-        address: format!("{}:{}", listener.host, listener.port),
+        address: HostPort::new(&listener.host, listener.port).to_string(),
         reason: reason(error),
     }
 }

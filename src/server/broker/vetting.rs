@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::registration::is_broker;
 use crate::security::listeners_without_keys;
 use dohle_base::cold::join_all;
-use dohle_base::config::BrokerConfig;
+use dohle_base::config::{BrokerConfig, HostPort};
 use dohle_base::metrics::{Samples, table};
 use dohle_base::types::NodeId;
 use dohle_controller::static_options::OwnOptions;
@@ -258,7 +258,7 @@ fn shared_addresses(image: &MetadataImage, queried: Option<&str>) -> Vec<Slip> {
         }
         let names = Vec::from_iter(ids.iter().map(NodeId::to_string));
         let finding = Finding {
-            cause: format!("brokers {} advertise the same address: {listener}://{host}:{port}", listed(&names)),
+            cause: format!("brokers {} advertise the same address: {listener}://{}", listed(&names), HostPort::new(host, port)),
             evidence: vec!["clients of this listener cannot choose which of these brokers they reach".to_owned()],
             next: "give each broker its own address in advertised.listeners. If the listener is only for local tools, connect to another one".to_owned(),
         };

@@ -37,8 +37,12 @@ fn is_for_scripts(name: &str) -> bool {
         || !name.ends_with(SUFFIX) && row_of(name).is_some_and(|row| row.1 != Ignored)
 }
 
-fn contents(path: &str, container: &dyn Container) -> Option<String> {
+/// A file with invalid bytes counts as unreadable, because it may hold a password.
+pub(crate) fn contents(path: &str, container: &dyn Container) -> Option<String> {
     let text = container.read(path)?;
+    if text.contains(char::REPLACEMENT_CHARACTER) {
+        return None;
+    }
     Some(text.trim_end_matches(['\r', '\n']).to_owned())
 }
 

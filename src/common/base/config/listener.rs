@@ -27,6 +27,12 @@ impl std::fmt::Display for Listener {
     }
 }
 
+/// False for a second scheme, a list with the wrong separator, and an IPv6 address whose last group was taken for the port.
+fn may_be_host(host: &str) -> bool {
+    let is_numeric = host.contains(':') && host.chars().all(|c| c == ':' || c.is_ascii_hexdigit());
+    !host.contains("://") && (!is_numeric || host.parse::<std::net::Ipv6Addr>().is_ok())
+}
+
 impl OptionValue for Vec<Listener> {
     const TYPE: ConfigType = ConfigType::List;
     fn parse(text: &str) -> Result<Self, Refusal> {
@@ -40,7 +46,8 @@ impl OptionValue for Vec<Listener> {
                 Err(_) => malformed(),
             };
             let (name, address) = item.split_once("://").ok_or_else(nameless)?;
-            let HostPort { host, port } = HostPort::split(address).ok_or_else(malformed)?;
+            let address = HostPort::split(address).filter(|it| may_be_host(&it.host));
+            let HostPort { host, port } = address.ok_or_else(malformed)?;
             let name = name.to_ascii_uppercase();
             let listener = Listener { name, host, port };
             if listeners.iter().any(|known| known.name == listener.name) {
@@ -159,6 +166,19 @@ mod tests {
         ] {
             let refusal = Refusal::Text(reason.to_owned());
             assert_eq!(Vec::<Listener>::parse(bad), Err(refusal), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_host_is_neither_a_url_nor_part_of_an_address() {
+        for (text, is_valid) in [
+            ("A://[fe80::1%eth0]:1", true),
+            ("A://::1:9092", true),
+            ("A://a:9092;B://b:9093", false),
+            ("A://http://kafka:9092", false),
+            ("A://fe80::1", false),
+        ] {
+            assert_eq!(<Vec<Listener>>::parse(text).is_ok(), is_valid, "{text}");
         }
     }
 

@@ -77,8 +77,8 @@ fn fault_of(config: &BrokerConfig, at: usize, listener: &Listener) -> Option<Fau
     let is_twin = |other: &Listener| other.host == listener.host && other.port == listener.port;
     if listener.port != 0 && config.listeners.iter().take(at).any(is_twin) {
         let message = format!(
-            "{}:{} is used by two listeners",
-            listener.host, listener.port
+            "{} is used by two listeners",
+            HostPort::new(&listener.host, listener.port)
         );
         return Some(("listeners", message));
     }

@@ -128,7 +128,7 @@ async fn probe_leader(
     Ok(refusals)
 }
 
-/// An empty `topic` selects all topics. Omits brokers that run Apache Kafka or an earlier dohle release.
+/// An empty `topic` selects all topics. Omits brokers that run Apache Kafka.
 async fn query_reasons(client: &Client, brokers: BTreeSet<i32>, topic: &str) -> Reasons {
     let queries = brokers.into_iter().map(|id| async move {
         let query = send_query::<Vec<RefusingLeader>>(client, To::Broker(id), TAG, topic.into());

@@ -46,7 +46,7 @@ pub fn slow_replicas_in<'a>(
     })
 }
 
-/// Omits brokers that run Apache Kafka or an earlier dohle release.
+/// Omits brokers that run Apache Kafka.
 async fn reports(client: &Client, topic: &str) -> BTreeMap<i32, Report> {
     let request = DescribeClusterRequest::default();
     let response = in_time(To::Any, RESPONSE_TIMEOUT, client.call(To::Any, &request)).await;

@@ -118,5 +118,5 @@ fn module_of_jaas_file() -> Result<Option<LoginModule>, InvalidOption> {
     };
     let fault = |reason: &str| invalid(JAVA_OPTIONS, format!("{path}: {reason}"));
     let bytes = read_regular(path.as_ref()).map_err(|error| fault(&error.to_string()))?;
-    jaas_file::kerberos_client(&String::from_utf8_lossy(&bytes)).map_err(fault)
+    jaas_file::kerberos_client(&dohle_base::text::decode_lossy(&bytes)).map_err(fault)
 }

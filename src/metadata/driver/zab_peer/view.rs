@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
 use super::{MetadataHandle, Quorum};
+use dohle_base::config::HostPort;
 use dohle_base::types::Zxid;
 
 /// Short, because users often check the status when the leader is not responding.
@@ -24,7 +25,7 @@ pub fn of(metadata: &MetadataHandle) -> BoxFuture<'_, Option<Value>> {
                 "fenced": broker.fenced,
                 "rack": broker.rack,
                 "endpoints": broker.endpoints.iter()
-                    .map(|e| format!("{}://{}:{}", e.name, e.host, e.port))
+                    .map(|e| format!("{}://{}", e.name, HostPort::new(&e.host, e.port)))
                     .collect::<Vec<_>>(),
             })
         });
@@ -59,7 +60,7 @@ fn of_quorum(quorum: &Quorum) -> Value {
             "voter": member.is_voter,
             "leader": member.node == quorum.leader,
             // Observers and single nodes need no address.
-            "address": (!member.host.is_empty()).then(|| format!("{}:{}", member.host, member.port)),
+            "address": (!member.host.is_empty()).then(|| HostPort::new(&member.host, member.port).to_string()),
             "durable": member.durable.map(text),
             "up_to_date": member.is_up_to_date,
             "silent_ms": member.silent_ms,

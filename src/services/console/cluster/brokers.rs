@@ -14,6 +14,7 @@ use crate::render::layout::{Section, html_response, page};
 use crate::routing::get;
 use crate::state::ConsoleState;
 use dohle_base::cold::join_all;
+use dohle_base::config::HostPort;
 use dohle_base::types::NodeId;
 use dohle_client::facts::soon;
 use dohle_client::{Client, To};
@@ -70,7 +71,13 @@ fn brokers(image: &MetadataImage) -> Vec<Broker> {
             endpoints: broker
                 .endpoints
                 .iter()
-                .map(|endpoint| format!("{}://{}:{}", endpoint.name, endpoint.host, endpoint.port))
+                .map(|endpoint| {
+                    format!(
+                        "{}://{}",
+                        endpoint.name,
+                        HostPort::new(&endpoint.host, endpoint.port)
+                    )
+                })
                 .collect(),
             leads: 0,
             replicas: 0,

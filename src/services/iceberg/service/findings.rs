@@ -90,7 +90,7 @@ async fn visible(inquiry: Inquiry<'_>, topic: Option<&str>) -> Vec<TableStatus> 
     tables
 }
 
-/// The tables of one topic, or of all. Empty if the broker runs Apache Kafka or an earlier dohle release.
+/// The tables of one topic, or of all. Empty if the broker runs Apache Kafka.
 async fn statuses(client: &Client, topic: Option<&str>) -> Vec<TableStatus> {
     let body = topic.unwrap_or_default().into();
     let response = send_query(client, To::Any, TAG, body).await;

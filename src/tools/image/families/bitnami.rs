@@ -253,8 +253,8 @@ pub(crate) fn find_key_stores(node: &mut Node<'_>) {
     );
     let password = match password_file {
         None => password.unwrap_or_default(),
-        Some(file) => match node.container.read(&file) {
-            Some(text) => text.trim_end_matches('\n').to_owned(),
+        Some(file) => match crate::variable_files::contents(&file, node.container) {
+            Some(text) => text,
             None => {
                 let text = format!("cannot read {file}; using an empty password");
                 node.plan

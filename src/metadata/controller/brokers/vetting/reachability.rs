@@ -13,6 +13,7 @@ use crate::command::Command;
 use crate::image::MetadataImage;
 use crate::records::BrokerEndpoint;
 use crate::records::services::ServiceRecord;
+use dohle_base::config::HostPort;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Zxid};
 
@@ -72,10 +73,7 @@ impl Reachability {
 
 /// Formats an endpoint as `host:port`.
 pub fn address(endpoint: &BrokerEndpoint) -> String {
-    match endpoint.host.contains(':') {
-        true => format!("[{}]:{}", endpoint.host, endpoint.port),
-        false => format!("{}:{}", endpoint.host, endpoint.port),
-    }
+    HostPort::new(&endpoint.host, endpoint.port).to_string()
 }
 
 /// One attempt to connect to a broker's process.
