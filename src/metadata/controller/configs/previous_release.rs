@@ -230,6 +230,16 @@ mod tests {
     const PROCESS: Uuid = Uuid::from_u128(4);
     const NEXT_PROCESS: Uuid = Uuid::from_u128(5);
 
+    // In a node, tiered storage declares this option.
+    dohle_base::service_options! {
+        #[allow(dead_code)]
+        pub struct OPTIONS as GraceOptions {
+            after "delete.topic.enable" {
+                grace_ms: i64 = "remote.log.backup.grace.ms" "0" dohle_base::config::Valid::AtLeast(0), Ms, ClusterWide, Cluster(Higher), "The bucket's grace period.";
+            }
+        }
+    }
+
     #[test]
     fn only_the_process_that_has_registered_an_old_format_is_unsupported() {
         for (reads, expected) in [(None, true), (Some(10), true), (Some(11), false)] {
