@@ -120,7 +120,7 @@ pub async fn serve_routes(
     mut shutdown: watch::Receiver<bool>,
 ) -> std::io::Result<()> {
     let (router, rules) = routes.into_parts();
-    let guard = middleware::from_fn_with_state((state.clone(), Arc::new(rules)), http_gate::guard);
+    let guard = middleware::from_fn_with_state(Arc::new((state.clone(), rules)), http_gate::guard);
     let sessions = middleware::from_fn_with_state(Arc::clone(&state.access), attach_session);
     let hooks = state.access.hooks.clone();
     let supervisor = state.readiness.supervisor().clone();

@@ -30,11 +30,12 @@ const NO_ROUTE: &str = "this path does not exist; the console is at /console\n";
 const MAX_LOGGED_ERROR_BYTES: usize = 64 * 1024;
 
 pub(crate) async fn guard(
-    State((state, table)): State<(HttpState, Arc<RuleTable>)>,
+    State(shared): State<Arc<(HttpState, RuleTable)>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     request: Request,
     next: Next,
 ) -> Response {
+    let (state, table) = &*shared;
     let (mut parts, body) = request.into_parts();
     let (access, shown) = (&state.access, peer.credentials(&parts.headers));
     if peer.lacks_certificate && access.token_kind(&shown.header).is_none() {
@@ -56,7 +57,7 @@ pub(crate) async fn guard(
     if !rule.class.is_change() {
         http_audit::declare_no_change();
     }
-    let caller = match check(&state, &peer, &parts, &rule).await {
+    let caller = match check(state, &peer, &parts, &rule).await {
         Ok(caller) => caller,
         Err(denied) => return rule.reject(denied, parts).await,
     };

@@ -29,8 +29,19 @@ pub(crate) const MAX_TAILS: usize = 8;
 /// Clients are replaced after this time, because brokers close idle connections.
 const CLIENT_LASTS: Duration = Duration::from_secs(60);
 
+/// One pointer, because axum clones the state of every layer several times per request.
 #[derive(Clone)]
-pub(crate) struct ConsoleState {
+pub(crate) struct ConsoleState(Arc<Shared>);
+
+impl std::ops::Deref for ConsoleState {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.0
+    }
+}
+
+pub(crate) struct Shared {
     pub(crate) services: Console,
     pub(crate) http: HttpState,
     pub(crate) access: Arc<Access>,
@@ -47,8 +58,8 @@ pub(crate) struct ConsoleState {
     pub(crate) record_counts: Arc<RecordCounts>,
     pub(crate) charged_previews: Arc<ChargedPreviews>,
     pub(crate) submissions: Arc<Submissions>,
-    pub(crate) writer: Arc<Writer>,
-    client: Arc<Mutex<Option<CachedClient>>>,
+    pub(crate) writer: Writer,
+    client: Mutex<Option<CachedClient>>,
 }
 
 /// A cached client. It identifies brokers by their process keys, so it is valid only while the same processes are running.
@@ -65,7 +76,7 @@ fn processes(image: &MetadataImage) -> Vec<(NodeId, Zxid)> {
 
 impl ConsoleState {
     pub(crate) fn new(http: &HttpState, services: Console) -> Self {
-        Self {
+        Self(Arc::new(Shared {
             services,
             http: http.clone(),
             access: Arc::clone(&http.access),
@@ -80,9 +91,9 @@ impl ConsoleState {
             record_counts: Arc::default(),
             charged_previews: Arc::default(),
             submissions: Arc::default(),
-            writer: Arc::default(),
-            client: Arc::default(),
-        }
+            writer: Writer::default(),
+            client: Mutex::default(),
+        }))
     }
 
     pub(crate) fn node(&self) -> Result<&Arc<Node>, PageError> {
