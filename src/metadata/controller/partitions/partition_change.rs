@@ -193,7 +193,8 @@ impl<'a> PartitionChange<'a> {
         // Without the ELR, the last in-sync replica stays in the ISR, because only it is known to have all records.
         if self.isr.is_empty() && !self.rules.elr && self.members.is_none() {
             self.isr = self.state.isr.to_vec();
-            self.isr.retain(|node| self.emptied != Some(*node));
+            self.isr
+                .retain(|node| self.emptied != Some(*node) && self.replicas.contains(node));
         }
         self.find_eligible();
         let unclean = self.elect(&mut record, serves);
@@ -386,7 +387,8 @@ impl<'a> PartitionChange<'a> {
             [last] => Some(last),
             _ => None,
         };
-        last.filter(|last| self.emptied != Some(*last))
+        // A canceled reassignment may have removed the last known leader.
+        last.filter(|last| self.emptied != Some(*last) && self.replicas.contains(last))
     }
 
     fn last_known_leader(&self, leader: Option<NodeId>) -> Option<NodeList> {

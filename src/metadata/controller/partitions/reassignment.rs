@@ -109,6 +109,10 @@ fn alter_one(
                 );
                 return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, reason));
             }
+            if !rules.elr {
+                // Disabling the feature leaves the stored ELR, but no election uses it.
+                change.elr.clear();
+            }
             is_unclean = revert(&mut change);
             if is_unclean && !rules.unclean {
                 let reason = format!(

@@ -140,6 +140,12 @@ fn elections_fall_back_to_the_elr_and_then_to_the_last_known_leader() {
 }
 
 #[test]
+fn last_known_leader_is_not_elected_after_its_removal() {
+    let before: Short = (&[1, 2], &[], &[], &[3], -1);
+    is(&after(before, RULES, &[3], |_| ()), before);
+}
+
+#[test]
 fn a_restart_begins_a_reign_and_retains_only_what_is_on_disk() {
     let restarts = |before: Short, rules, live: &[i32], is_lossy: bool| {
         after(before, rules, live, |change| {

@@ -197,6 +197,23 @@ fn a_cancelled_reassignment_leaves_leadership_to_an_eligible_replica() {
 }
 
 #[test]
+fn cancellation_ignores_the_elr_after_the_feature_is_disabled() {
+    let mut image = cluster(&[1, 2], &[1, 2]);
+    assert_eq!(reassign(&mut image, Some(&[3, 4]), false), "ok");
+    let topic = image.topic("t").unwrap().id;
+    let mut change = PartitionChangeRecord::new(topic, PartitionId(0));
+    (change.isr, change.elr) = (Some([3].into()), Some([2].into()));
+    change.leader = Some(NodeId(3));
+    let disabled = Record::FeatureLevel(crate::records::FeatureLevelRecord {
+        name: crate::features::ELIGIBLE_LEADER_REPLICAS.into(),
+        level: 0,
+    });
+    commit(&mut image, &[Record::PartitionChange(change), disabled]);
+    let reply = reassign(&mut image, None, false);
+    assert!(reply.contains("unclean leader election"), "{reply}");
+}
+
+#[test]
 fn a_cancellation_that_loses_records_is_an_unclean_election() {
     let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
     partition_of(&mut image, &[2, 3, 1], &[2], 2);
