@@ -170,6 +170,7 @@ pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_
         .records
         .extend(marks.into_iter().chain(emptied).chain(probations));
     proxies::raise_epochs(image, &mut decision.records);
+    crate::invariants::check_decision(image, &decision);
     decision
 }
 

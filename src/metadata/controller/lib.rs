@@ -12,6 +12,7 @@ mod decide;
 pub mod deleted_records;
 mod entry_limits;
 pub mod image;
+mod invariants;
 pub mod links;
 pub mod migrate;
 pub mod partitions;

@@ -72,6 +72,21 @@ impl Leadership {
             self.speculative = committed.clone();
         }
     }
+
+    /// A stale speculative image would make decisions that contradict earlier ones.
+    pub(crate) fn check_invariants(&self, applied: Zxid) {
+        let oldest = self.proposed.front().map(|(zxid, _)| *zxid);
+        assert!(
+            oldest.is_none_or(|oldest| oldest > applied),
+            "an applied proposal is still open"
+        );
+        let newest = self.proposed.back().map_or(applied, |(zxid, _)| *zxid);
+        assert_eq!(
+            self.speculative.applied(),
+            newest,
+            "the speculative image does not end at the leader's last proposal"
+        );
+    }
 }
 
 /// The submitter of a command, and the limits on its changes.
@@ -357,5 +372,16 @@ impl<H: Host> Member<H> {
         });
         self.propose(&command, Terms::default())?;
         Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "the speculative image does not end")]
+    fn speculative_image_is_never_behind_the_applied_image() {
+        Leadership::new(&MetadataImage::default()).check_invariants(Zxid::new(1, 1));
     }
 }

@@ -127,6 +127,9 @@ impl<H: Host> Member<H> {
                 break;
             }
         }
+        if let Some(leadership) = &self.leadership {
+            leadership.check_invariants(self.image.applied());
+        }
         let expired = self.requests.expired(self.now.tick);
         self.fail(expired, RequestError::TimedOut);
         let expired = self.syncs.expired(self.now.tick);

@@ -9,6 +9,7 @@
 use crate::checksums::Digest;
 use crate::founding::Conflict;
 use crate::history::{Synchronization, follows};
+use crate::invariants::Checked;
 use crate::message::{LearnerInfo, Message, Proposal};
 use crate::peer::{Peer, Phase, Role};
 use crate::ready::{Answer, Event, Snapshot, Write};
@@ -56,6 +57,10 @@ impl Following {
     /// Whether LEADERINFO has arrived.
     pub fn is_accepted(&self) -> bool {
         !matches!(self.stage, FollowingStage::Discovery)
+    }
+
+    pub(crate) fn accepted_epoch(&self) -> Option<u32> {
+        self.is_accepted().then_some(self.epoch)
     }
 
     pub fn is_up_to_date(&self) -> bool {
@@ -373,6 +378,7 @@ impl Peer {
             self.diverged_from = Some(leader);
             self.history.forget_delivered();
             self.committed = Zxid::ZERO;
+            self.checked = Checked::new(self.checked.epochs, Zxid::ZERO);
             // Reset currentEpoch. It referred to the discarded history, and the snapshot may lack part of that epoch's initial history.
             self.epochs.current = 0;
             self.disk.write(Write::CurrentEpoch(0));

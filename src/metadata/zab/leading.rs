@@ -37,7 +37,7 @@ pub struct Leading {
     /// 0 until a quorum has reported its accepted epochs.
     pub epoch: u32,
     /// currentEpoch and the last zxid when this node was elected. No member of the quorum may be ahead of them.
-    elected_with: (u32, Zxid),
+    pub(crate) elected_with: (u32, Zxid),
     began: Tick,
     pub learners: SmallMap<NodeId, Learner>,
     /// The nodes that accepted this epoch from this leader, and from no other.

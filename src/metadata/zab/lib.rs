@@ -40,6 +40,7 @@ pub mod founding;
 pub mod fuzz;
 mod greeting;
 pub mod history;
+mod invariants;
 mod leading;
 mod learner;
 mod looking;

@@ -16,6 +16,7 @@ use crate::election::Election;
 use crate::following::Following;
 use crate::founding::{Answer, Conflict, Decision};
 use crate::history::History;
+use crate::invariants::Checked;
 use crate::leading::{Leading, LeadingStage};
 use crate::looking::Looking;
 use crate::lost_proposals::LossCheck;
@@ -110,6 +111,7 @@ pub struct Peer {
     pub(crate) formats: SmallMap<NodeId, u32>,
     /// The leader whose history differs from this node's, until `take_divergence` returns it.
     pub diverged_from: Option<NodeId>,
+    pub(crate) checked: Checked,
     #[cfg(any(test, feature = "test-hooks"))]
     pub mutation: crate::mutation::Mutation,
 }
@@ -131,6 +133,10 @@ impl Peer {
             return Err(EnsembleError::NoVoters);
         }
         let history = History::new(recovered.snapshot, recovered.proposals);
+        let epochs = Epochs {
+            accepted: recovered.accepted_epoch,
+            current: recovered.current_epoch,
+        };
         Ok(Self {
             id: options.node,
             directory: options.directory,
@@ -152,10 +158,7 @@ impl Peer {
             chance: options.seed,
             links: BTreeSet::new(),
             configurations,
-            epochs: Epochs {
-                accepted: recovered.accepted_epoch,
-                current: recovered.current_epoch,
-            },
+            epochs,
             seen_epoch: 0,
             committed: recovered.snapshot,
             disk: Disk::new(history.last()),
@@ -172,6 +175,7 @@ impl Peer {
             digests: None,
             formats: SmallMap::new(),
             diverged_from: None,
+            checked: Checked::new(epochs, recovered.snapshot),
             #[cfg(any(test, feature = "test-hooks"))]
             mutation: crate::mutation::Mutation::None,
         })
@@ -332,6 +336,7 @@ impl Peer {
 
     /// Returns all pending work. Each item is returned only once.
     pub fn ready(&mut self) -> Ready {
+        self.check_invariants();
         self.ready.persist = self.disk.take(self.history.last());
         std::mem::take(&mut self.ready)
     }

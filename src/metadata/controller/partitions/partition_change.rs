@@ -230,6 +230,7 @@ impl<'a> PartitionChange<'a> {
         let recovering = unclean || self.recovering;
         // The record marks every unclean election, including one that replaces a leader that is still recovering.
         record.recovering = (unclean || recovering != state.recovering).then_some(recovering);
+        crate::invariants::check_partition_change(state, &record);
         (record != PartitionChangeRecord::new(topic, partition)).then_some(record)
     }
 
