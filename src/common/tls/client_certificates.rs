@@ -1,10 +1,9 @@
 //! Verifies client certificates (`ssl.client.auth`). A listener accepts the same certificates as Java does with the same trust
 //! store; see `common/security/certification_path.rs`.
 
-use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{DistinguishedName, Error};
 
 use crate::options::TRUST_STORE;
 use crate::{TlsError, error};
@@ -88,27 +87,7 @@ impl ClientCertVerifier for ClientCertificates {
             })
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        shown: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        certificate::verify_tls12(message, shown, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        shown: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        certificate::verify_tls13(message, shown, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        certificate::schemes()
-    }
+    crate::verify_handshake_signatures!();
 }
 
 #[cfg(test)]

@@ -16,6 +16,35 @@ use std::io;
 
 use rustls::InvalidMessage;
 
+/// Implements the methods that rustls's `ClientCertVerifier` and `ServerCertVerifier` have in common. The calling crate must depend on `rustls` and
+/// `dohle-security`.
+#[macro_export]
+macro_rules! verify_handshake_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            shown: &::rustls::pki_types::CertificateDer<'_>,
+            signature: &::rustls::DigitallySignedStruct,
+        ) -> Result<::rustls::client::danger::HandshakeSignatureValid, ::rustls::Error> {
+            ::dohle_security::certificate::verify_tls12(message, shown, signature)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            shown: &::rustls::pki_types::CertificateDer<'_>,
+            signature: &::rustls::DigitallySignedStruct,
+        ) -> Result<::rustls::client::danger::HandshakeSignatureValid, ::rustls::Error> {
+            ::dohle_security::certificate::verify_tls13(message, shown, signature)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<::rustls::SignatureScheme> {
+            ::dohle_security::certificate::schemes()
+        }
+    };
+}
+
 /// A TLS configuration error: the option, and a one-line reason.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{option}: {why}")]

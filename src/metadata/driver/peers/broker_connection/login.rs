@@ -10,10 +10,10 @@ use std::sync::{Arc, LazyLock};
 
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use minicbor::bytes::ByteVec;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::SingleCertAndKey;
-use rustls::{CertificateError, CipherSuite, ClientConfig, DigitallySignedStruct, SignatureScheme};
+use rustls::{CertificateError, CipherSuite, ClientConfig};
 
 use super::{ConnectionError, InterBrokerRequest, message};
 use dohle_base::backoff::Backoff;
@@ -22,7 +22,6 @@ use dohle_base::types::NodeId;
 use dohle_client::connection::Connection;
 use dohle_controller::image::BrokerRegistration;
 use dohle_protocol::messages::StrBytes;
-use dohle_security::certificate;
 use dohle_security::peer_login::{self, End, NONCE_BYTES, Nonce, ProcessKey};
 
 /// The backoff for retrying at a node that does not know this process yet.
@@ -58,27 +57,7 @@ impl ServerCertVerifier for HoldsKey {
         }
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        shown: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        certificate::verify_tls12(message, shown, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        shown: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        certificate::verify_tls13(message, shown, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        certificate::schemes()
-    }
+    dohle_tls::verify_handshake_signatures!();
 }
 
 /// A TLS configuration that accepts only the holder of the key of `known`. Without `known`, the peer must be authenticated in another way.
