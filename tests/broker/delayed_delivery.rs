@@ -72,17 +72,25 @@ fn latest_offset(connection: &mut Connection) -> i64 {
     offset.unwrap()
 }
 
-fn start(brokers: u8) -> Embedded {
+fn start(brokers: u8, configs: &[(&str, &str)]) -> Embedded {
     let builder = crate::builder(&["http.listen=127.0.0.1:0"], &[]);
     let cluster = builder.brokers(brokers).start().unwrap();
-    let delay = [("delivery.delay.ms", "3600000")];
-    cluster.control().create_topic(TOPIC, 1, &delay).unwrap();
+    let configs = [configs, &[("delivery.delay.ms", "3600000")]].concat();
+    cluster.control().create_topic(TOPIC, 1, &configs).unwrap();
     cluster
 }
 
 #[test]
 fn no_replica_delivers_early_before_or_after_a_failover() {
-    let mut cluster = start(3);
+    fail_over(start(3, &[]));
+}
+
+#[test]
+fn no_replica_delivers_early_with_quorum_acks() {
+    fail_over(start(3, &[("quorum.acks", "true")]));
+}
+
+fn fail_over(mut cluster: Embedded) {
     let (first, now) = (leader(&cluster, 1), wall_clock().0);
     for due in [now, now + HOUR_MS, now] {
         write(&mut connect(&cluster, first), due);
@@ -111,7 +119,7 @@ fn no_replica_delivers_early_before_or_after_a_failover() {
 
 #[test]
 fn a_waiting_session_is_woken_when_its_record_is_due() {
-    let cluster = start(1);
+    let cluster = start(1, &[]);
     let mut connection = connect(&cluster, 1);
     for isolation in [0, 1] {
         let open = messages::fetch(TOPIC, &[0], isolation.into(), 1 << 20)
@@ -135,7 +143,7 @@ fn a_waiting_session_is_woken_when_its_record_is_due() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pending_records_are_counted_and_survive_a_deletion_up_to_the_high_watermark() {
-    let cluster = start(1);
+    let cluster = start(1, &[]);
     let (mut connection, now) = (connect(&cluster, 1), wall_clock().0);
     for due in [now, now + HOUR_MS, now] {
         write(&mut connection, due);

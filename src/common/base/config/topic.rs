@@ -52,12 +52,20 @@ pub fn validate_beside(
     check_combinations(&resolve(broker, overrides))
 }
 
-/// Retention counts from a record's timestamp too, so the difference is the time that consumers have.
+/// The retention as counted from a record's timestamp. `retention.ms` counts from the time when the record is due.
+pub fn retention_with_delay(retention_ms: i64, delay_ms: i64) -> i64 {
+    match retention_ms < 0 {
+        true => retention_ms,
+        false => retention_ms.saturating_add(delay_ms.max(0)),
+    }
+}
+
+/// Removing the delay releases all pending records, and must not expire them at the same time.
 fn check_delivery_delay(config: &TopicConfig) -> Result<(), InvalidConfig> {
     let (delay_ms, retention_ms) = (config.delivery_delay_ms, config.retention_ms);
     if config.cleanup_policy.delete && (0..=delay_ms).contains(&retention_ms) {
         return Err(InvalidConfig::Other(format!(
-            "{DELIVERY_DELAY} ({delay_ms}) must be less than retention.ms ({retention_ms}), or records would expire as soon as they are due. Raise retention.ms, or lower the delay"
+            "{DELIVERY_DELAY} ({delay_ms}) must be less than retention.ms ({retention_ms}), or removing the delay would delete pending records. Raise retention.ms, or lower the delay"
         )));
     }
     Ok(())

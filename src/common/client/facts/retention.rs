@@ -9,6 +9,7 @@ use super::tiers::is_enabled;
 use super::{number, topic_configs};
 use crate::{Client, ClientError, FoundOffset, Position, Refusal, When, missing_timestamps};
 use dohle_base::cold::CollectMap;
+use dohle_base::config::topic::{DELIVERY_DELAY, retention_with_delay};
 use dohle_base::types::TopicPartition;
 use dohle_explain::retention::{PartitionFacts, RetentionFacts};
 
@@ -26,7 +27,9 @@ pub fn retention<'a>(
     Box::pin(async move {
         let found = client.topic(topic, false).await?;
         let configs = topic_configs(client, topic).await?;
-        let retention_ms = number(&configs, "retention.ms", WEEK_MS);
+        let delay_ms = number(&configs, DELIVERY_DELAY, 0);
+        let retention_ms =
+            retention_with_delay(number(&configs, "retention.ms", WEEK_MS), delay_ms);
         let now_ms = Timestamp::now().as_millisecond();
         let leaders = found.partitions.iter().map(|metadata| {
             let partition = TopicPartition::new(topic, metadata.partition_index);

@@ -35,10 +35,8 @@ impl<'a> TopicConfigs<'a> {
         }
         let resolve = |own| {
             let mut config = topic::resolve(self.broker, own);
-            // A topic cannot set such a retention, but can inherit it from the broker. It then counts from the time when a record is due.
-            if (0..=config.delivery_delay_ms).contains(&config.retention_ms) {
-                config.retention_ms = config.retention_ms.saturating_add(config.delivery_delay_ms);
-            }
+            config.retention_ms =
+                topic::retention_with_delay(config.retention_ms, config.delivery_delay_ms);
             if self.image.is_retention_held() {
                 retention_hold::apply(&mut config);
             }
@@ -82,5 +80,19 @@ mod tests {
         assert!(Arc::ptr_eq(&configs.of("own"), &configs.of("own")));
         assert_eq!(configs.of("own").retention_ms, 7);
         assert_ne!(configs.of("one").retention_ms, 7);
+    }
+
+    #[test]
+    fn retention_counts_from_the_due_time() {
+        for (retention, delay, expected) in [("7", "6", 13), ("7", "-1", 7), ("-1", "6", -1)] {
+            let mut image = cluster_of(&[(1, None)]);
+            let records = [
+                Record::topic_config("t", "retention.ms", retention),
+                Record::topic_config("t", topic::DELIVERY_DELAY, delay),
+            ];
+            commit(&mut image, &records);
+            let config = TopicConfigs::new(&image, &BrokerConfig::default()).of("t");
+            assert_eq!(config.retention_ms, expected);
+        }
     }
 }

@@ -10,9 +10,11 @@ use super::read_committed::{fetch, partition, target};
 use crate::delivery_queue::DeliveryQueue;
 use crate::fetch::FetchParams;
 use crate::partition::{Isolation, Partition, ReadRequest};
-use dohle_base::types::{AppendOrigin, Offset, TimestampMs};
+use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, TimestampMs};
 use dohle_log::test_log::batch;
 use dohle_log::test_txn::txn_marker;
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::BatchBuilder;
 
 const DELAY_MS: i64 = 100;
 
@@ -121,6 +123,26 @@ fn retention_and_uploads_stop_at_the_first_pending_batch() {
     assert_eq!(view.last_stable_offset, Offset(1));
     partition.delete_old_segments(now).unwrap();
     assert_eq!(partition.offsets().log_start, Offset(1));
+}
+
+#[test]
+fn compaction_and_tables_stop_at_the_first_pending_batch() {
+    let delayed = Delayed::new(&[("cleanup.policy", "compact")]);
+    let (partition, now) = (&delayed.partition, TimestampMs(1000));
+    for timestamp in [1000, 1000, 2000] {
+        let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
+        batch.append(TimestampMs(timestamp), Some(b"key"), Some(b"value"), &[]);
+        let appended = partition.append(&batch.build(), AppendOrigin::Client, false, now);
+        appended.unwrap();
+        partition.roll_for_upload().unwrap();
+    }
+    for (now, end) in [(1500, Offset(2)), (2100, Offset(3))] {
+        delayed.advance_to(now);
+        let table = partition.table_view(Offset::ZERO, LeaderEpoch::UNKNOWN);
+        assert_eq!(table.unwrap().readable.end, end);
+        let plan = partition.begin_cleaning(TimestampMs(now)).unwrap();
+        assert_eq!(plan.unwrap().first_uncleanable(), end);
+    }
 }
 
 #[test]
