@@ -33,7 +33,7 @@ struct Case {
 
 macro_rules! cases {
     ($($name:ident: $scene:expr, $source:literal, $command:literal, $target:literal, $cause:literal, $consent:literal;)*) => {
-        const FOLLOWED: &[(&str, &str)] = &[$((concat!("common/explain/", $source), $command)),*];
+        const FOLLOWED: &[(&str, &str)] = &[$(($source, $command)),*];
         $(#[test]
         fn $name() {
             let case = Case { source: $source, command: $command, target: $target, cause: $cause, consent: $consent };
@@ -43,27 +43,28 @@ macro_rules! cases {
 }
 
 cases! {
-    removing_a_dead_broker: scenes::dead_follower(), "broker.rs", "dohle brokers remove", "", "broker 2 is down", "--yes";
-    replacing_a_dead_follower: scenes::dead_follower(), "partition.rs", "dohle reassign move", "t", "t-0 is under-replicated", "";
-    electing_one_replica: scenes::dead_leader(), "partition.rs", "dohle elect unclean", "t", "t-0 has no leader", "--yes";
-    electing_after_a_lost_disk: scenes::dead_leader().with_new_disk(), "partition.rs", "dohle elect unclean", "", "as after a restore", "--yes";
-    accepting_a_lost_disk: scenes::placed(2, "2").with_new_disk(), "partition.rs", "dohle brokers replace", "t", "t-0 has no leader", "--yes";
-    removing_a_drained_broker: scenes::drained(), "moves.rs", "dohle brokers remove", "", "broker 2 is drained", "--yes";
-    canceling_a_drain: scenes::drained(), "moves.rs", "dohle drain", "", "broker 2 is drained", "";
-    adding_replicas: scenes::placed(2, "1"), "unreplicated.rs", "dohle reassign move", "", "t has only one replica", "";
-    resuming_the_balancer: scenes::grown(), "internal_topics.rs", "dohle balance --resume", "", "internal topic __consumer_offsets", "";
-    resuming_retention: scenes::held(), "retention_hold.rs", "dohle retention resume", "", "retention is on hold", "--yes";
-    deleting_compacted_records: scenes::single("", "cleanup.policy=compact"), "retention.rs", "dohle configs set", "retention t", "t is compacted", "--yes";
-    limiting_retention: scenes::single("", "retention.ms=-1"), "retention.rs", "dohle configs set", "retention t", "unlimited retention", "--yes";
-    trimming_a_future_record: scenes::future_record(), "retention.rs", "dohle log trim", "retention t", "blocks retention", "--yes";
-    resetting_an_expired_offset: scenes::committed_at(0), "group.rs", "dohle groups reset", "group g", "before the start of the log", "";
-    resetting_an_offset_past_the_end: scenes::committed_at(9), "group.rs", "dohle groups reset", "group g", "past the end of the log", "";
-    skipping_a_bad_record: scenes::stuck_consumer(), "group/stuck.rs", "dohle groups reset", "group g", "t-0 is stuck at offset 0, whose record is", "";
-    aborting_a_hanging_transaction: scenes::hanging_transaction(), "hanging.rs", "kafka-transactions abort", "", "consumers of t-0 at offset 2", "";
-    renaming_a_dead_letter_topic: scenes::dead_letters("other", None), "dead_letters.rs", "dohle configs set", "group g", "does not start with", "";
-    creating_a_dead_letter_topic: scenes::dead_letters("dlq.g", None), "dead_letters.rs", "dohle topics create", "group g", "does not exist", "";
-    enabling_a_dead_letter_topic: scenes::dead_letters("dlq.g", Some("")), "dead_letters.rs", "dohle configs set", "group g", "is not enabled", "";
-    keeping_dead_letters: scenes::dead_letters("dlq.g", Some(scenes::COMPACTED_QUEUE)), "dead_letters.rs", "dohle configs set", "group g", "is compacted", "--yes";
+    removing_a_dead_broker: scenes::dead_follower(), "common/explain/broker.rs", "dohle brokers remove", "", "broker 2 is down", "--yes";
+    replacing_a_dead_follower: scenes::dead_follower(), "common/explain/partition.rs", "dohle reassign move", "t", "t-0 is under-replicated", "";
+    electing_one_replica: scenes::dead_leader(), "common/explain/partition.rs", "dohle elect unclean", "t", "t-0 has no leader", "--yes";
+    electing_after_a_lost_disk: scenes::dead_leader().with_new_disk(), "common/explain/partition.rs", "dohle elect unclean", "", "as after a restore", "--yes";
+    accepting_a_lost_disk: scenes::placed(2, "2").with_new_disk(), "common/explain/partition.rs", "dohle brokers replace", "t", "t-0 has no leader", "--yes";
+    removing_a_drained_broker: scenes::drained(), "common/explain/moves.rs", "dohle brokers remove", "", "broker 2 is drained", "--yes";
+    canceling_a_drain: scenes::drained(), "common/explain/moves.rs", "dohle drain", "", "broker 2 is drained", "";
+    adding_replicas: scenes::placed(2, "1"), "common/explain/unreplicated.rs", "dohle reassign move", "", "t has only one replica", "";
+    resuming_the_balancer: scenes::grown(), "common/explain/internal_topics.rs", "dohle balance --resume", "", "internal topic __consumer_offsets", "";
+    resuming_retention: scenes::held(), "common/explain/retention_hold.rs", "dohle retention resume", "", "retention is on hold", "--yes";
+    deleting_compacted_records: scenes::single("", "cleanup.policy=compact"), "common/explain/retention.rs", "dohle configs set", "retention t", "t is compacted", "--yes";
+    limiting_retention: scenes::single("", "retention.ms=-1"), "common/explain/retention.rs", "dohle configs set", "retention t", "unlimited retention", "--yes";
+    trimming_a_future_record: scenes::future_record(), "common/explain/retention.rs", "dohle log trim", "retention t", "blocks retention", "--yes";
+    resetting_an_expired_offset: scenes::committed_at(0), "common/explain/group/out_of_range.rs", "dohle groups reset", "group g", "before the start of the log", "";
+    resetting_an_offset_past_the_end: scenes::committed_at(9), "common/explain/group/out_of_range.rs", "dohle groups reset", "group g", "past the end of the log", "";
+    skipping_a_bad_record: scenes::stuck_consumer(), "common/explain/group/stuck.rs", "dohle groups reset", "group g", "t-0 is stuck at offset 0, whose record is", "";
+    aborting_a_hanging_transaction: scenes::hanging_transaction(), "common/explain/hanging.rs", "kafka-transactions abort", "", "consumers of t-0 at offset 2", "";
+    renaming_a_dead_letter_topic: scenes::dead_letters("other", None), "common/explain/dead_letters.rs", "dohle configs set", "group g", "does not start with", "";
+    creating_a_dead_letter_topic: scenes::dead_letters("dlq.g", None), "common/explain/dead_letters.rs", "dohle topics create", "group g", "does not exist", "";
+    enabling_a_dead_letter_topic: scenes::dead_letters("dlq.g", Some("")), "common/explain/dead_letters.rs", "dohle configs set", "group g", "is not enabled", "";
+    keeping_dead_letters: scenes::dead_letters("dlq.g", Some(scenes::COMPACTED_QUEUE)), "common/explain/dead_letters.rs", "dohle configs set", "group g", "is compacted", "--yes";
+    trimming_a_blocking_record: scenes::blocking_record(), "common/explain/delivery.rs", "dohle log trim", "t", "later records wait behind it", "--yes";
 }
 
 /// The advice without a case: its file, its command, how often the file has it, and why no case follows it.

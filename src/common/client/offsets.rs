@@ -131,7 +131,16 @@ impl Client {
         &self,
         leaders: &BTreeMap<TopicPartition, i32>,
     ) -> Result<FoundOffsets, ClientError> {
-        self.offsets_for(leaders, When::End, TOOL, false).await
+        self.log_offsets(leaders, When::End).await
+    }
+
+    /// Like `offsets`, but also finds records that consumers cannot see yet.
+    pub(crate) async fn log_offsets(
+        &self,
+        leaders: &BTreeMap<TopicPartition, i32>,
+        when: When,
+    ) -> Result<FoundOffsets, ClientError> {
+        self.offsets_for(leaders, when, TOOL, false).await
     }
 
     fn offsets_for<'a>(

@@ -1,11 +1,13 @@
 //! Diagnoses consumer group and share group lag.
 
+mod out_of_range;
 mod stuck;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::out_of_range::out_of_range;
 pub use self::stuck::NextRecord;
-use super::{Finding, Kind, listed, quoted, span};
+use super::{Finding, Kind, listed, span};
 use crate::diagnostics::Rebalance;
 use crate::hanging::{self, HangingTransaction};
 use crate::lag::{Lag, partition_lag};
@@ -33,8 +35,9 @@ pub struct PartitionFacts {
     pub next_record: NextRecord,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MemberFacts {
+    /// Empty for a consumer that uses `assign()`.
     pub id: String,
     pub client_id: String,
     pub host: String,
@@ -160,6 +163,20 @@ impl GroupFacts {
         self.state == "Stable" && (awaits_commit || is_behind || !stuck::explain(self).is_empty())
     }
 
+    pub fn lags_without_members(&self) -> bool {
+        self.members.is_empty() && self.lag() > 0
+    }
+
+    /// Offsets that advance without a member belong to a consumer that uses `assign()`. It is then diagnosed like the group's only member.
+    pub fn add_standalone_consumer(&mut self) {
+        if self.members.is_empty() && self.partitions.iter().any(|state| state.read() > 0) {
+            self.members.push(MemberFacts::default());
+            for state in &mut self.partitions {
+                state.member = state.committed[1].map(|_| 0);
+            }
+        }
+    }
+
     /// Members whose lag in the selected partitions is not explained by a transaction or a quota.
     fn unexplained(
         &self,
@@ -197,8 +214,9 @@ impl GroupFacts {
     }
 
     fn member(&self, at: usize) -> String {
-        let member = self.members.get(at);
-        member.map_or_else(String::new, |member| {
+        let member = self.members.get(at).filter(|member| !member.id.is_empty());
+        let standalone = || "the consumer that uses assign()".to_owned();
+        member.map_or_else(standalone, |member| {
             let host = member.host.trim_start_matches('/');
             format!("{} on {host} ({})", member.client_id, member.id)
         })
@@ -281,55 +299,6 @@ pub fn explain_shared(facts: &GroupFacts) -> Vec<Finding> {
         next,
     ));
     findings
-}
-
-/// Reports committed offsets that are outside the log. This does not apply to a share group, whose offsets follow the start of the log.
-pub fn out_of_range(facts: &GroupFacts) -> Vec<Finding> {
-    let (mut before, mut past, mut deleted) = (Vec::new(), Vec::new(), 0);
-    for state in &facts.partitions {
-        let partition = &state.partition;
-        let ([_, Some(committed)], Some(start), [_, Some(end)]) =
-            (state.committed, state.start, state.end)
-        else {
-            continue;
-        };
-        let line = || {
-            format!(
-                "{partition}: committed offset {committed}, log start offset {start}, end offset {end}"
-            )
-        };
-        if committed < start {
-            deleted += start - committed;
-            before.push(line());
-        } else if committed > end {
-            past.push(line());
-        }
-    }
-    let (group, argument) = (&facts.group, quoted(&facts.group));
-    let finding = |cause: String, mut evidence: Vec<String>, next: String| {
-        let more = evidence.len().saturating_sub(NAMED_PARTITIONS);
-        evidence.truncate(NAMED_PARTITIONS);
-        evidence.extend((more > 0).then(|| format!("further partitions: {more}")));
-        (!evidence.is_empty()).then(|| Finding::new(cause, evidence, next))
-    };
-    let expired = finding(
-        format!(
-            "up to {deleted} records were deleted before {group} read them: its offset is before the start of the log"
-        ),
-        before,
-        format!(
-            "a consumer with auto.offset.reset=latest, the default, will also skip the remaining records. To read them, run \
-         `dohle groups reset {argument} --to +0 --yes` before starting the consumers; it moves only the offsets that are out of range. Then check the topic's retention"
-        ),
-    );
-    let truncated = finding(
-        format!("the offset of {group} is past the end of the log"),
-        past,
-        format!(
-            "the log was truncated or restored, or a wrong offset was committed, so the group may skip new records. Stop the consumers, and choose a position, or move these offsets to the end with `dohle groups reset {argument} --to +0 --yes`"
-        ),
-    );
-    expired.into_iter().chain(truncated).collect()
 }
 
 fn not_ready(facts: &GroupFacts) -> Finding {
@@ -490,10 +459,10 @@ fn not_reading(facts: &GroupFacts) -> Option<Finding> {
         return Some(Finding::new(
             format!("{group} has a lag of {lag} because it has no members"),
             Vec::from_iter(std::iter::once(format!("state {}", facts.state)).chain(behind)),
-            "start the group's consumers, or check their logs for why they left. A consumer that uses assign() is no member; if one is running, check its log for a failure at these offsets",
+            "start the group's consumers, or check their logs for why they left. If a consumer that uses assign() is running, its offsets do not advance; check its log for a failure at these offsets",
         ));
     }
-    (facts.state != "Stable").then(|| rebalancing(facts))
+    (!matches!(facts.state.as_str(), "Stable" | "Empty")).then(|| rebalancing(facts))
 }
 
 /// Reports a rebalance with its duration, trigger and pending members, as far as the coordinator provides them.

@@ -13,6 +13,7 @@ pub mod cluster;
 pub mod damage;
 pub mod dead_letters;
 pub mod declared_access;
+pub mod delivery;
 pub mod diagnostics;
 pub mod disk;
 pub mod gaps;

@@ -214,6 +214,13 @@ pub(crate) fn future_record() -> Scene {
     scene
 }
 
+pub(crate) fn blocking_record() -> Scene {
+    let scene = single("", "delivery.delay.ms=0");
+    scene.write(b"scheduled", -HOUR_MS / 2);
+    scene.write(b"due", 0);
+    scene
+}
+
 /// The log has only offset 1.
 pub(crate) fn committed_at(offset: i64) -> Scene {
     let scene = single("", "");

@@ -10,12 +10,11 @@ use tokio::time::{Instant, sleep};
 use super::gaps::recorded;
 use super::next_records;
 use super::partition::probe_leaders;
+use super::recent_commits::has_recent_commit;
 use super::{client_reports, query_diagnostics};
-use crate::configs::TOPIC;
 use crate::log_position::before_now;
 use crate::{Client, ClientError, Group, GroupMember, Reads, To, When};
 use dohle_base::cold::CollectMap;
-use dohle_base::config::topic::DELIVERY_DELAY;
 use dohle_base::types::TopicPartition;
 use dohle_explain::Finding;
 use dohle_explain::diagnostics::{ClientActivity, Question, Rebalance};
@@ -68,7 +67,10 @@ pub async fn any_group(
         // A larger lag gets a second sample anyway.
         next_records::add(client, &mut before, PartitionFacts::has_small_lag).await;
     }
-    if !before.needs_second_look() {
+    let may_have_standalone_consumer = matches!(reads, Reads::Partitions)
+        && before.lags_without_members()
+        && has_recent_commit(client, name).await;
+    if !before.needs_second_look() && !may_have_standalone_consumer {
         return Ok((before, reads));
     }
     waits();
@@ -88,6 +90,7 @@ pub async fn any_group(
         }
     }
     if matches!(reads, Reads::Partitions) {
+        now.add_standalone_consumer();
         next_records::add(client, &mut now, |_| true).await;
     }
     Ok((now, reads))
@@ -221,10 +224,7 @@ async fn recent_offsets(
         }
     }
     for topic in lagging {
-        let configs = client.configs(To::Any, (TOPIC, topic)).await;
-        let mut configs = configs.unwrap_or_default().into_iter();
-        let delay = configs.find(|config| config.name.as_str() == DELIVERY_DELAY);
-        if let Some(delay_ms @ 1..) = delay.and_then(|delay| delay.value?.parse::<i64>().ok()) {
+        if let Some(delay_ms @ 1..) = super::delivery::delay_ms(client, topic).await {
             let mut delayed = leaders.clone();
             delayed.retain(|partition, _| &*partition.topic == topic);
             recent.extend(offsets(client, &delayed, since(delay_ms), false).await?);

@@ -53,6 +53,30 @@ fn a_caught_up_group_has_no_findings() {
 }
 
 #[test]
+fn advancing_offsets_without_a_member_belong_to_a_standalone_consumer() {
+    let slow =
+        "the consumer that uses assign() consumes records more slowly than they are produced";
+    for (read, end, expected) in [
+        ([90, 195], [100, 200], None),
+        ([0, 10], [1000, 2000], Some(slow)),
+        (
+            [10, 10],
+            [20, 20],
+            Some("g has a lag of 10 because it has no members"),
+        ),
+    ] {
+        let unassigned = PartitionFacts {
+            member: None,
+            ..partition(0, read, end, 0)
+        };
+        let mut facts = group(0, vec![unassigned]);
+        facts.state = "Empty".to_owned();
+        facts.add_standalone_consumer();
+        assert_eq!(causes(&facts).first().map(String::as_str), expected);
+    }
+}
+
+#[test]
 fn a_share_group_lags_as_a_whole() {
     let shared = |read| {
         let facts = group(3, vec![partition(0, read, [5000, 5100], 0)]);

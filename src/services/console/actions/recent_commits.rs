@@ -1,8 +1,8 @@
-//! Serves the query with which the preview of an offset reset, here or in `dohle groups reset`, detects a consumer that is not a member.
+//! Serves the query with which `dohle explain` and the preview of an offset reset detect a consumer that is not a member.
 
 use serde::{Deserialize, Serialize};
 
-use dohle_checks::resets::{RECENT_COMMIT_MS, RecentCommitQuery};
+use dohle_client::facts::recent_commits::{RECENT_COMMIT_MS, RecentCommitQuery};
 use dohle_node::Node;
 use dohle_node::peer_requests::{PeerRequest, QueryHandler, Sender};
 use dohle_security::{Operation, ResourceType};

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::extract::{Path, State};
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 use maud::{Html, html};
 
 use crate::admission::viewer::Viewer;
@@ -448,6 +449,7 @@ async fn of_partitions(
         findings = facts::with_replication_limits(&client, Some(found.as_slice()), findings).await;
         findings = facts::with_running_nodes(&client, &[], findings).await;
     }
+    findings.extend(blocking_records(viewer, found.iter().map(|state| &state.partition))?.await);
     let damaged = facts::damage_in_partitions(&client, &found).await;
     let mut findings = with_damage(viewer, damaged, findings);
     let mut slow = Vec::new();
@@ -501,8 +503,31 @@ async fn of_group(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<A
         findings = facts::with_hanging_in_group(&client, &found, findings).await;
         findings = facts::with_offset_errors(&client, &found, findings).await;
     }
+    let names = found.partitions.iter().map(|state| &state.partition);
+    findings.extend(blocking_records(viewer, names)?.await);
     let findings = behind_quorum(state, viewer, findings);
     Ok(Answer::of(findings, group::healthy_summary(&found)))
+}
+
+/// The finding reveals the topic's delay, which is a config.
+fn blocking_records<'a>(
+    viewer: &Viewer,
+    partitions: impl Iterator<Item = &'a TopicPartition>,
+) -> Result<BoxFuture<'static, Vec<Finding>>, PageError> {
+    let may_see = |partition: &&TopicPartition| {
+        viewer.may(
+            Operation::DescribeConfigs,
+            ResourceType::Topic,
+            &partition.topic,
+        )
+    };
+    let (client, names) = (
+        viewer.client()?,
+        partitions.filter(may_see).cloned().collect(),
+    );
+    Ok(Box::pin(async move {
+        facts::blocking_records(&client, names).await
+    }))
 }
 
 async fn as_json(

@@ -137,7 +137,9 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Verdict {
                 }
             };
             let findings = facts::with_hanging_in_group(client, &found, findings).await;
-            let findings = facts::with_offset_errors(client, &found, findings).await;
+            let mut findings = facts::with_offset_errors(client, &found, findings).await;
+            let names = found.partitions.iter().map(|state| state.partition.clone());
+            findings.extend(facts::blocking_records(client, names.collect()).await);
             Ok(behind_quorum(client, findings, group::healthy_summary(&found)).await)
         }),
         ExplainTarget::Partition { partition } => partitions(&partition, context),
@@ -347,6 +349,8 @@ fn partitions(name: &str, context: &ExplainContext<'_>) -> Verdict {
         );
         findings.extend(facts::missing_replicas(client, Some(name)).await);
         findings.extend(facts::slow_replicas_in(client, &facts).await);
+        let names = facts.iter().map(|state| state.partition.clone());
+        findings.extend(facts::blocking_records(client, names.collect()).await);
         let transactions = facts::hanging_transactions(client).await;
         findings.extend(hanging::explain_in(&facts, transactions));
         let findings = facts::with_admin_only(client, findings).await;

@@ -1,0 +1,62 @@
+//! Collects the delays of topics with `delivery.delay.ms`, and their pending records.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::BoxFuture;
+
+use super::soon;
+use crate::configs::TOPIC;
+use crate::log_position::before_now;
+use crate::{Client, ClientError, To, When};
+use dohle_base::config::topic::DELIVERY_DELAY;
+use dohle_base::types::TopicPartition;
+use dohle_explain::Finding;
+use dohle_explain::delivery::{LatestRecord, explain};
+
+/// `None` if the topic has no delay, or the user may not describe its configs.
+pub(super) async fn delay_ms(client: &Client, topic: &str) -> Option<i64> {
+    let configs = client.configs(To::Any, (TOPIC, topic)).await.ok()?;
+    let mut configs = configs.into_iter();
+    let delay = configs.find(|config| config.name.as_str() == DELIVERY_DELAY)?;
+    delay.value?.parse().ok().filter(|ms| *ms >= 0)
+}
+
+/// The records that delay later ones in these partitions. Other findings report a leader that does not respond.
+pub fn blocking_records(
+    client: &Client,
+    partitions: Vec<TopicPartition>,
+) -> BoxFuture<'_, Vec<Finding>> {
+    Box::pin(async move {
+        let latest = soon(latest_records(client, &partitions)).await;
+        Vec::from_iter(latest.unwrap_or_default().iter().filter_map(explain))
+    })
+}
+
+async fn latest_records(
+    client: &Client,
+    partitions: &[TopicPartition],
+) -> Result<Vec<LatestRecord>, ClientError> {
+    let mut delays = BTreeMap::new();
+    for topic in BTreeSet::from_iter(partitions.iter().map(|partition| &*partition.topic)) {
+        delays.extend(delay_ms(client, topic).await.map(|ms| (topic, ms)));
+    }
+    let mut delayed = Vec::from_iter(partitions);
+    delayed.retain(|partition| delays.contains_key(&*partition.topic));
+    if delayed.is_empty() {
+        return Ok(Vec::new());
+    }
+    let leaders = client.leaders_of(delayed.into_iter()).await?;
+    let newest = client.log_offsets(&leaders, When::Newest).await?;
+    let mut ends = client.log_ends(&leaders).await?;
+    let latest = newest.into_iter().filter_map(|(partition, found)| {
+        let found = found.ok()?;
+        Some(LatestRecord {
+            offset: found.offset,
+            ahead_ms: found.timestamp.saturating_sub(before_now(0)),
+            delay_ms: *delays.get(&*partition.topic)?,
+            log_end: ends.remove(&partition)?.ok()?.offset,
+            partition,
+        })
+    });
+    Ok(latest.collect())
+}
