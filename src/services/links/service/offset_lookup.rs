@@ -7,12 +7,15 @@ use futures_util::{StreamExt as _, stream};
 
 use super::source::Source;
 use dohle_base::cold::CollectMap;
+use dohle_base::config::topic::DELIVERY_DELAY;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, TopicPartition};
 use dohle_client::{Client, ClientError, Committed, FoundOffsets, ListedGroup, Refusal, To, When};
+use dohle_controller::records::ConfigResourceType;
 use dohle_controller::topics::CONSUMER_OFFSETS;
 use dohle_links_logic::cutover::SourceEnd;
 use dohle_links_logic::mirrored_commits;
+use dohle_links_logic::reverse_link::Promotion;
 use dohle_node::Node;
 use dohle_protocol::messages::DescribeClusterRequest;
 
@@ -103,7 +106,15 @@ pub(super) async fn here(
     }
     if !elsewhere.is_empty() {
         let client = own_client(node)?;
-        let found = client.offsets(&elsewhere, When::End, false).await?;
+        let mut found = client.offsets(&elsewhere, When::End, false).await?;
+        // A reverse link must not finish before it has copied the pending records (`delivery.delay.ms`), which only the log end includes.
+        elsewhere.retain(|key, _| {
+            let configs = image.configs(ConfigResourceType::Topic, &key.topic);
+            configs.contains_key(DELIVERY_DELAY)
+                && Promotion::of(&image, &key.topic, key.partition).is_some()
+                && found.get(key).is_some_and(Result::is_ok)
+        });
+        found.extend(client.log_ends(&elsewhere).await?);
         let found = found.into_iter();
         ends.extend(found.filter_map(|(key, end)| Some((key, end.ok()?.offset))));
     }

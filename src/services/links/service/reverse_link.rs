@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::offset_lookup;
 use super::reverse_checkpoints::{self, noted, truncated};
-use super::reverse_placement::{end_of, foreign};
+use super::reverse_placement::{end_of, foreign, source_ends};
 use super::reverse_reads::{contents_of, local_entries, size_of, source_records, unreadable};
 use super::reverse_rejections::Rejections;
 use super::{LinkState, Part, current, submit};
@@ -253,7 +253,7 @@ impl<'a> Writing<'a> {
         })
         .await?;
         let leaders = self.there.leaders_of(own.keys()).await?;
-        let ends = self.there.offsets(&leaders, When::End, false).await?;
+        let ends = source_ends(self.there, &leaders, &noted).await?;
         self.history.rejections.on_restart(Instant::now());
         for (partition, promotion) in own {
             if self.stopped.contains_key(partition) {

@@ -2,7 +2,26 @@
 //!
 //! A produce request cannot name an expected offset, so only the response reveals a record that another producer wrote just before it.
 
-use dohle_client::Placed;
+use std::collections::BTreeMap;
+
+use super::reverse_link::WrittenPositions;
+use dohle_base::types::TopicPartition;
+use dohle_client::{Client, ClientError, FoundOffsets, Placed, When};
+
+/// The source's end offsets, including the records that were copied back but are still pending there (`delivery.delay.ms`).
+pub(super) async fn source_ends(
+    source: &Client,
+    leaders: &BTreeMap<TopicPartition, i32>,
+    written: &WrittenPositions,
+) -> Result<FoundOffsets, ClientError> {
+    let mut ends = source.offsets(leaders, When::End, false).await?;
+    let mut short = leaders.clone();
+    short.retain(|key, _| {
+        matches!((ends.get(key), written.get(key)), (Some(Ok(end)), Some(written)) if end.offset < written.there)
+    });
+    ends.extend(source.log_ends(&short).await?);
+    Ok(ends)
+}
 
 /// The end offset of a partition's batches, which must be contiguous from `start`. Fails with the expected and the actual offset of the
 /// first batch that is not.
