@@ -275,11 +275,17 @@ impl<'a> Member<'a> {
 
     /// Leaves the group, so that the other members need not wait for the session timeout. If this fails, they wait.
     pub async fn leave(self) {
+        let client = self.client;
+        self.leave_through(client).await;
+    }
+
+    /// Like `leave`, for a member whose own client can no longer log in.
+    pub async fn leave_through(self, client: &Client) {
         let request = LeaveGroupRequest::default()
             .with_group_id(self.group)
             .with_member_id(self.id);
         let to = To::Broker(self.coordinator);
-        let _ = self.client.call_up_to(to, &request, LEAVE_VERSION).await;
+        let _ = client.call_up_to(to, &request, LEAVE_VERSION).await;
     }
 }
 

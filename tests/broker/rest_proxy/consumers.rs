@@ -74,6 +74,8 @@ async fn an_assigned_instance_seeks_and_commits() {
     assert_eq!(committed(&proxy, &instance).await, 4);
     post("offsets", offset(1)).await;
     assert_eq!(committed(&proxy, &instance).await, 2);
+    post("offsets", json!({"partitions": offset(3)["offsets"]})).await;
+    assert_eq!(committed(&proxy, &instance).await, 3);
     let time = json!({"timestamps": [{"topic": "t", "partition": 0, "timestamp": "2020-01-01T00:00:00Z"}]});
     // An offset that is out of range is reset.
     for (path, body, from) in [
@@ -232,6 +234,42 @@ async fn instances_on_two_brokers_share_a_topic_and_survive_a_crash() {
             assert_eq!(sorted_values(&records), expected);
             cluster.kill(3).unwrap();
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_instance_resumes_before_its_session_expires_after_other_brokers_restart() {
+    let options = ["offsets.topic.replication.factor=3"];
+    let mut cluster: Embedded = crate::builder(&OPTIONS, &options)
+        .brokers(3)
+        .start()
+        .unwrap();
+    cluster.control().create_topic("t", 1, &[]).unwrap();
+    for id in 1..=3 {
+        await_text(cluster.broker(id).unwrap(), "/topics/t", "", "200 OK").await;
+    }
+    // One of the two instances outlives the restart of its coordinator.
+    for (stays, restarts) in [(1, [2, 3]), (2, [1, 3])] {
+        let proxy = Proxy::at(cluster.broker(stays).unwrap().rest_proxy.unwrap());
+        let topics = json!({"topics": ["t"]});
+        let instance = proxy
+            .subscriber(&format!("g{stays}"), json!({}), topics)
+            .await;
+        proxy.write("t", [stays]).await;
+        proxy.read(&instance, 1).await;
+        for id in restarts {
+            cluster.stop(id).unwrap();
+            cluster.restart(id).unwrap();
+        }
+        let (restarted, value) = (std::time::Instant::now(), 10 + stays);
+        proxy.write("t", [value]).await;
+        wait::until_some("the new record", async || {
+            let values = sorted_values(&proxy.poll(&instance).await);
+            values.contains(&value.into()).then_some(())
+        })
+        .await;
+        // The session timeout is 45 s.
+        assert!(restarted.elapsed().as_secs() < 40);
     }
 }
 

@@ -17,8 +17,8 @@ use crate::swarm::model::{Place, Violation, Write};
 use crate::swarm::now_ms;
 use crate::swarm::topics::{PLAIN, Topic};
 
-/// Longer than a node retries a write, so that no write outlives its operation.
-const TIMEOUT: Duration = Duration::from_secs(40);
+/// Longer than a node queues and retries a write, so that no write outlives its operation.
+const TIMEOUT: Duration = Duration::from_secs(70);
 const GROUP: &str = "/consumers/http-clients";
 
 pub struct HttpClients;

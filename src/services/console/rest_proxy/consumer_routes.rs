@@ -75,6 +75,8 @@ struct Partition {
 #[serde(deny_unknown_fields)]
 struct Commit {
     offsets: Option<Vec<Offset>>,
+    /// Redpanda's form.
+    partitions: Option<Vec<Offset>>,
 }
 
 #[derive(Deserialize)]
@@ -341,21 +343,35 @@ async fn look_up(
     metadata::offset(viewer, partition, when, consumer.settings.is_read_committed).await
 }
 
-/// A request names the last record that was processed, so the committed offset is one higher. Without `offsets`, the positions are committed.
+/// `offsets` names the last record that was processed, so the committed offset is one higher. `partitions` names the offset itself.
+/// Without either, the positions are committed.
 async fn commit(
     viewer: &Viewer,
     consumer: &mut Consumer,
     request: Option<Commit>,
 ) -> Result<Response, ProxyError> {
-    let Some(listed) = request.and_then(|request| request.offsets) else {
-        consumer.commit_positions(viewer).await?;
-        return Ok(json(&json!([])));
+    let (listed, increment) = match request.map(|request| (request.offsets, request.partitions)) {
+        Some((Some(_), Some(_))) => {
+            return Err(ProxyError::new(
+                422,
+                "specify either offsets or partitions, not both",
+            ));
+        }
+        Some((Some(listed), None)) => (listed, 1),
+        Some((None, Some(listed))) => (listed, 0),
+        None | Some((None, None)) => {
+            consumer.commit_positions(viewer).await?;
+            return Ok(json(&json!([])));
+        }
     };
     let mut offsets = Offsets::new();
     for wanted in listed {
         let topic = metadata::find_topic(viewer, &wanted.topic)?;
         metadata::find_partition(&topic, wanted.partition)?;
-        let next = wanted.offset.checked_add(1).filter(|next| *next >= 0);
+        let next = wanted
+            .offset
+            .checked_add(increment)
+            .filter(|next| *next >= 0);
         let next =
             next.ok_or_else(|| ProxyError::new(422, format!("invalid offset {}", wanted.offset)))?;
         offsets.insert(

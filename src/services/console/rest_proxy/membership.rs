@@ -47,7 +47,7 @@ impl Membership {
         let ((commands, received), (stop, stopped)) = (mpsc::channel(1), oneshot::channel());
         let is_current = Arc::new(AtomicBool::new(false));
         let work = run(
-            state.node_client()?,
+            (state.node_client()?, state.clone()),
             group.to_owned(),
             received,
             stopped,
@@ -115,7 +115,7 @@ impl Membership {
 }
 
 async fn run(
-    client: Arc<Client>,
+    (client, state): (Arc<Client>, ConsoleState),
     group: String,
     commands: mpsc::Receiver<Command>,
     stopped: oneshot::Receiver<()>,
@@ -126,7 +126,9 @@ async fn run(
         () = serve(&mut member, commands, &is_current) => {}
         _ = stopped => {}
     }
-    _ = timeout(LEAVE_TIMEOUT, member.leave()).await;
+    // The member's client cannot log in to a coordinator that has restarted.
+    let current = state.node_client().unwrap_or_else(|_| Arc::clone(&client));
+    _ = timeout(LEAVE_TIMEOUT, member.leave_through(&current)).await;
 }
 
 async fn serve(
