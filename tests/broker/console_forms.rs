@@ -179,7 +179,8 @@ async fn first_form<'a>(broker: &'a Broker, step: &Value) -> Tab<'a> {
     .await
 }
 
-async fn perform(broker: &Broker, step: &Value) {
+/// Submits the form to `broker`, and again to both brokers, as a load balancer might.
+async fn perform([broker, other]: [&Broker; 2], step: &Value) {
     let action = text(step, "action").unwrap();
     let forms: Vec<Inputs> = step["forms"].clone().try_into().unwrap();
     let (last, earlier) = forms.split_last().unwrap();
@@ -197,6 +198,12 @@ async fn perform(broker: &Broker, step: &Value) {
             [404, 409].contains(&again.status),
             "{action} was applied twice: {}",
             again.page
+        );
+        let elsewhere = Tab::load(other, applied.request.clone()).await;
+        assert!(
+            (400..500).contains(&elsewhere.status),
+            "another broker has applied {action} again: {}",
+            elsewhere.page
         );
     }
     if tab.request.0.contains("preview") {
@@ -245,6 +252,6 @@ async fn every_form_works_as_it_is_rendered_and_only_once() {
             Some("a hanging transaction") => leave_hanging_transaction(&cluster, "u").await,
             other => assert_eq!(other, None),
         }
-        perform(broker, &step).await;
+        perform([broker, cluster.broker(1).unwrap()], &step).await;
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod listings;
 pub(crate) mod login;
 pub(crate) mod logouts;
+pub(crate) mod nonces;
 pub(crate) mod quota;
 pub(crate) mod read_only;
 pub(crate) mod viewer;

@@ -14,6 +14,7 @@ use super::{
     permissions, quotas, replicas, services, topic_options, topic_removal, topics, transactions,
     trim, users,
 };
+use crate::admission::nonces;
 use crate::admission::viewer::Viewer;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, TopicPartition};
@@ -26,7 +27,7 @@ use dohle_controller::security_changes::SecurityReply;
 use dohle_metadata_driver::zab_peer::balance_status;
 use dohle_net::http_caller::HIDDEN_DETAILS;
 use dohle_node::Node;
-use dohle_pages::fields::Fields;
+use dohle_pages::fields::{Fields, NONCE};
 use dohle_pages::response::PageError;
 use dohle_protocol::messages::describe_transactions_response::TransactionState;
 use dohle_security::quota::QuotaKey;
@@ -104,6 +105,7 @@ pub(super) async fn apply(viewer: Viewer, action: Action, fields: Fields) -> Res
         };
         audit::describe(form, Some(&change));
         details = change.details;
+        nonces::claim(viewer.state().node()?, fields.get(NONCE)).await?;
         // This state remains after an error or a timeout.
         remember(State::Failed);
         match change.effect {

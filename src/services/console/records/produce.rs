@@ -9,6 +9,7 @@ use axum::{Extension, Json};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
+use crate::admission::nonces;
 use crate::admission::viewer::Viewer;
 use crate::records::decoding::Registry;
 use crate::records::decoding::SchemaError;
@@ -230,6 +231,12 @@ async fn write_records_of_form(
     records: Vec<OwnedRecord>,
 ) -> Outcome {
     let (mut progress, count) = (Progress::default(), records.len());
+    let node = viewer
+        .state()
+        .node()
+        .map_err(PageError::status_and_message)?;
+    let claimed = nonces::claim(node, form.get(NONCE).map(String::as_str)).await;
+    claimed.map_err(PageError::status_and_message)?;
     let result = write(viewer, topic, records, &mut progress).await;
     if let (Ok(()), Some(placed)) = (&result, progress.placed.first()) {
         return Ok(match count {
