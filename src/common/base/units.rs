@@ -29,8 +29,15 @@ pub(crate) fn bytes_in(suffix: &str) -> Option<i64> {
 
 /// The milliseconds in the unit with this lowercase suffix.
 pub fn ms_in(suffix: &str) -> Option<i64> {
-    let mut units = DURATIONS.iter().chain(&[(60_000, "m"), (604_800_000, "w")]);
-    units.find(|(_, name)| *name == suffix).map(|(ms, _)| *ms)
+    Some(match suffix {
+        "ms" => 1,
+        "s" | "second" | "seconds" => 1000,
+        "m" | "min" | "minute" | "minutes" => 60_000,
+        "h" | "hour" | "hours" => 3_600_000,
+        "d" | "day" | "days" => 86_400_000,
+        "w" | "week" | "weeks" => 604_800_000,
+        _ => return None,
+    })
 }
 
 /// Parses a duration such as `P1DT2H` into milliseconds. As in Java, a day has 24 hours, and larger units are rejected.

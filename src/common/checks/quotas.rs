@@ -21,6 +21,10 @@ pub enum QuotaError {
         text: String,
         max: f64,
     },
+    #[error(
+        "invalid value for {name}: {text} needs a unit; write {text}MiB for mebibytes per second, or {text}B for bytes"
+    )]
+    MissingUnit { name: &'static str, text: String },
     #[error("a quota applies either to an IP address, or to a user and a client id")]
     MixedEntity,
     #[error("invalid IP address '{0}': expected one address, such as 10.0.0.7")]
@@ -54,6 +58,11 @@ pub fn parse_limit(key: QuotaKey, text: &str) -> Result<f64, QuotaError> {
     let Some(value) = value.filter(|value| value.is_finite() && *value > 0.0) else {
         return Err(QuotaError::NotPositive { name, text });
     };
+    let is_byte_rate = matches!(key, QuotaKey::ProducerByteRate | QuotaKey::ConsumerByteRate);
+    // Such a quota would stop a client.
+    if is_byte_rate && value < 1000.0 && text.trim().parse::<f64>().is_ok() {
+        return Err(QuotaError::MissingUnit { name, text });
+    }
     match key.most() {
         Some(max) if value > max || value.fract() > 1e-6 => {
             Err(QuotaError::NotWhole { name, text, max })
@@ -142,7 +151,11 @@ mod tests {
     fn a_limit_is_a_positive_number_that_the_controller_accepts() {
         let bytes = |text| parse_limit(QuotaKey::ProducerByteRate, text).ok();
         assert_eq!(bytes("10MiB"), Some(10_485_760.0));
-        assert_eq!(["0", "-1", "much", "1.5", "1e30"].map(bytes), [None; 5]);
+        assert_eq!(
+            ["0", "-1", "much", "10", "1000.5", "1e30"].map(bytes),
+            [None; 6]
+        );
+        assert_eq!(bytes("10B"), Some(10.0));
         let percent = parse_limit(QuotaKey::RequestPercentage, "12.5");
         assert_eq!(percent.ok(), Some(12.5));
     }
