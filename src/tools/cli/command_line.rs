@@ -33,12 +33,10 @@ const HTTP_COMMANDS: [&str; 4] = ["balance", "drain", "health", "status"];
 const BROKER_COMMANDS: [&str; 4] = ["health", "log skip", "log verify", "status"];
 
 /// The commands that run nodes or generate files, and so have no `--json`.
-pub const WITHOUT_RESULT: [&str; 7] = [
+pub const WITHOUT_RESULT: [&str; 5] = [
     "cluster",
     "completions",
-    "init",
     "install-tools",
-    "join",
     "man-pages",
     "run",
 ];

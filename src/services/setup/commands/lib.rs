@@ -16,7 +16,8 @@ use anyhow::{Result, anyhow, bail};
 use clap::{Args, value_parser};
 use dohle_base::config::{self, BrokerConfig, HostPort};
 use dohle_base::disk::log_dir::META_PROPERTIES;
-use dohle_command::terminal::{eprint_text, print_text};
+use dohle_command::terminal::output::print_result;
+use dohle_command::terminal::{eprint_text, is_json, print_text};
 use dohle_setup::certificates::{Authority, NodeKey};
 use dohle_setup::options::SetupOptions;
 use dohle_setup::protocol::{self, Admission, DEFAULT_HTTP_PORT, JoinRequest};
@@ -107,7 +108,7 @@ impl InitArgs {
     pub fn run(&self) -> Result<Option<Start>> {
         let (flags, layout) = (&self.node, Layout::of(&self.node)?);
         if layout.is_set_up()? {
-            return finish(flags, &layout, None);
+            return finish(flags, &layout, &Outcome::Unchanged);
         }
         let (host, key) = (flags.host()?, NodeKey::generate()?);
         let options = node_files::user_options(&flags.set)?;
@@ -157,7 +158,8 @@ impl InitArgs {
         let invitation = format!(
             "To add two nodes, run this command {place} within {DEFAULT_LIFETIME_MINUTES} minutes. Keep it secret:\n\n  {command}\n\n"
         );
-        finish(flags, &layout, Some(invitation))
+        let token = token.text();
+        finish(flags, &layout, &Outcome::Created { token, invitation })
     }
 }
 
@@ -171,8 +173,8 @@ impl JoinArgs {
         let token = token.map(|text| text.parse::<JoinToken>()).transpose()?;
         if layout.is_set_up()? {
             let Some(token) = token else {
-                let is_new = std::env::var_os(JOINED_VARIABLE).is_some();
-                return finish(flags, &layout, is_new.then(String::new));
+                let joined = std::env::var_os(JOINED_VARIABLE).map(|_| Outcome::Joined);
+                return finish(flags, &layout, &joined.unwrap_or(Outcome::Unchanged));
             };
             if token.ca_hash != sha256(&layout.setup.ca_certificate()?) {
                 bail!(
@@ -284,19 +286,34 @@ impl NodeFlags {
     }
 }
 
-/// Saves the context, and starts the node or leaves that to the caller. `invitation` is `None` if the node was already set up.
-fn finish(flags: &NodeFlags, layout: &Layout, invitation: Option<String>) -> Result<Option<Start>> {
-    let file = layout.config_file.display();
+enum Outcome {
+    Created { token: String, invitation: String },
+    Joined,
+    Unchanged,
+}
+
+/// Saves the context, and starts the node or leaves that to the caller.
+fn finish(flags: &NodeFlags, layout: &Layout, outcome: &Outcome) -> Result<Option<Start>> {
+    let file = layout.config_file.display().to_string();
     let mut text = format!("\nThe node's configuration is in {file}.\n");
-    if invitation.is_none() {
+    if matches!(outcome, Outcome::Unchanged) {
         eprint_text(&format!(
             "The node is already set up. Its options come from {file}, not from this command's flags; to change them, edit that file.\n"
         ));
     }
     text += &layout.save_context(flags);
-    text += &invitation
-        .filter(|text| !text.is_empty())
-        .unwrap_or_else(|| format!("To add a node, run: dohle join-token {file}\n\n"));
+    let token = if let Outcome::Created { token, invitation } = outcome {
+        text += invitation;
+        Some(token)
+    } else {
+        text += &format!("To add a node, run: dohle join-token {file}\n\n");
+        None
+    };
+    if is_json() {
+        let changed = !matches!(outcome, Outcome::Unchanged);
+        let fields = serde_json::json!({"file": file, "changed": changed, "token": token});
+        print_result(std::mem::take(&mut text).trim(), fields);
+    }
     if flags.no_start {
         print_text(&text);
     } else if flags.service {

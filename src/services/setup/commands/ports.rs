@@ -1,7 +1,7 @@
 //! Holds a new node's ports while it is set up, so that a port conflict is reported before anything has changed.
 
-use std::io::{ErrorKind, Write as _};
-use std::net::TcpListener;
+use std::io::{self, ErrorKind, Write as _};
+use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -13,8 +13,9 @@ use dohle_setup::protocol::address_proof;
 use crate::NodeFlags;
 
 const ACCEPT_INTERVAL: Duration = Duration::from_millis(10);
+const GREETING_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// The peer port sends the address proof to every connection. Dropping the value closes the ports.
+/// The peer port sends the address proof. Dropping the value closes the ports.
 pub(crate) struct Ports {
     _others: Vec<TcpListener>,
     responder: Option<(Sender<()>, JoinHandle<()>)>,
@@ -54,7 +55,7 @@ impl Ports {
             while stopped.recv_timeout(ACCEPT_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 if let Ok((mut stream, _)) = peer.accept() {
                     // The cluster reports a proof that does not arrive.
-                    let _ = stream.write_all(&proof);
+                    let _ = prove(&mut stream, &proof);
                 }
             }
         });
@@ -62,6 +63,16 @@ impl Ports {
             _others: others,
             responder: Some((stop, thread)),
         })
+    }
+}
+
+/// The address check sends nothing. A caller that does is a node that dials the one being replaced, and would log the proof as a damaged frame.
+fn prove(stream: &mut TcpStream, proof: &[u8]) -> io::Result<()> {
+    stream.set_nonblocking(false)?;
+    stream.set_read_timeout(Some(GREETING_TIMEOUT))?;
+    match stream.peek(&mut [0]) {
+        Ok(_) => Ok(()),
+        Err(_) => stream.write_all(proof),
     }
 }
 
