@@ -65,13 +65,17 @@ cases! {
     enabling_a_dead_letter_topic: scenes::dead_letters("dlq.g", Some("")), "common/explain/dead_letters.rs", "dohle configs set", "group g", "is not enabled", "";
     keeping_dead_letters: scenes::dead_letters("dlq.g", Some(scenes::COMPACTED_QUEUE)), "common/explain/dead_letters.rs", "dohle configs set", "group g", "is compacted", "--yes";
     trimming_a_blocking_record: scenes::blocking_record(), "common/explain/delivery.rs", "dohle log trim", "t", "later records wait behind it", "--yes";
+    skipping_damaged_records: scenes::damaged(), "common/explain/damage.rs", "dohle log skip", "t", "no replica has a good copy", "--yes";
+    promoting_a_stopped_mirror: scenes::recreated_source(), "services/links/service/findings.rs", "dohle link promote", "t", "has stopped mirroring", "";
+    deleting_a_diverged_link: scenes::late_source_write(), "services/links/service/forgotten_producers.rs", "dohle link delete", "t", "lacks records", "";
+    taking_the_bucket_over: scenes::copied_beside_a_bucket(), "services/tiered/service/findings/advice.rs", "dohle bucket take-over", "t", "the bucket is read-only", "--yes --force";
 }
 
 /// The advice without a case: its file, its command, how often the file has it, and why no case follows it.
 #[rustfmt::skip]
 const NOT_FOLLOWED: &[(&str, &str, usize, &str)] = &[
     ("common/explain/client.rs", "dohle quotas set", 1, "the operator chooses the quota and its value"),
-    ("common/explain/damage.rs", "dohle log skip", 3, "needs damaged segments; see the compatibility test damage_commands"),
+    ("common/explain/damage.rs", "dohle log skip", 2, "needs several damaged replicas; see the compatibility test damage_commands"),
     ("common/explain/disk.rs", "dohle configs set", 1, "needs a full file system"),
     ("common/explain/disk.rs", "dohle reassign move", 2, "needs a full file system"),
     ("common/explain/group.rs", "dohle topics alter", 1, "needs a consumer with a steady, slow rate"),
@@ -82,15 +86,12 @@ const NOT_FOLLOWED: &[(&str, &str, usize, &str)] = &[
     ("common/explain/slow_replicas.rs", "dohle elect unclean", 1, "needs a leader that no replica confirms"),
     ("common/explain/storage.rs", "dohle log adopt", 3, "runs on a separate node"),
     ("server/broker/option_drift/omissions.rs", "dohle drain", 1, "one of several steps that change a node's roles"),
-    ("services/iceberg/logic/status/findings.rs", "dohle tables drop", 1, "needs a catalog and an object store"),
-    ("services/iceberg/logic/status/findings.rs", "dohle topics truncate", 1, "needs a catalog and an object store"),
-    ("services/links/service/findings.rs", "dohle link promote", 1, "needs a source cluster"),
-    ("services/links/service/forgotten_producers.rs", "dohle link delete", 1, "needs a source cluster"),
-    ("services/tiered/service/backup_report.rs", "dohle backup now", 3, "needs an object store"),
-    ("services/tiered/service/backup_report.rs", "dohle bucket take-over", 1, "needs an object store"),
+    ("services/iceberg/logic/status/findings.rs", "dohle tables drop", 1, "a warning against the command"),
+    ("services/iceberg/logic/status/findings.rs", "dohle topics truncate", 1, "a possible cause, not a remedy"),
+    ("services/tiered/service/backup_report.rs", "dohle backup now", 3, "the next backup ends these findings of `dohle backup status` too"),
+    ("services/tiered/service/backup_report.rs", "dohle bucket take-over", 1, "`dohle backup status` repeats the advice of `taking_the_bucket_over`"),
     ("services/tiered/service/backup_report.rs", "dohle upgrade finish", 1, "needs the previous release"),
-    ("services/tiered/service/findings/advice.rs", "dohle bucket take-over", 1, "needs an object store"),
-    ("services/tiered/service/findings/advice.rs", "dohle log trim", 1, "needs an object store"),
+    ("services/tiered/service/findings/advice.rs", "dohle log trim", 1, "the operator chooses the offset"),
 ];
 
 /// The commands that only show something, like every `dohle explain`.

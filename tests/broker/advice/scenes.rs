@@ -1,5 +1,6 @@
 //! Small clusters, each with one problem. Node 1 is the only voter, the topic is `t`, and the group is `g`.
 
+use std::path::Path;
 use std::process::Command;
 use std::sync::mpsc::{self, Sender, TryRecvError};
 use std::thread::JoinHandle;
@@ -28,6 +29,8 @@ pub(crate) struct Scene {
     /// The consumer leaves its group when the sender is dropped.
     consumer: Option<(Sender<()>, JoinHandle<()>)>,
     pub(crate) had_consumer: bool,
+    /// The source cluster of a link.
+    source: Option<Box<Self>>,
 }
 
 fn with_client<T>(address: &str, work: impl AsyncFnOnce(&Client) -> T) -> T {
@@ -60,6 +63,7 @@ impl Scene {
             options: options.trim().to_owned(),
             consumer: None,
             had_consumer: false,
+            source: None,
         };
         (0..count).for_each(|_| scene.add_node());
         scene
@@ -131,6 +135,15 @@ impl Scene {
         node.restart(&format!("node.id=2 {}", self.options));
         node.wait_for("/health/ready", " 200 ");
         self
+    }
+
+    /// Stops node 1 cleanly, changes the files in its directory, and starts it with further options.
+    fn restart_after(&mut self, options: &str, change: impl FnOnce(&Path)) {
+        let node = &mut self.nodes[0];
+        assert!(node.stop());
+        change(node.dir.path());
+        node.restart(format!("node.id=1 {} {options}", self.options).trim());
+        node.wait_for("/health/ready", " 200 ");
     }
 
     /// Adds a member that keeps its partition, but commits nothing.
@@ -298,5 +311,70 @@ pub(crate) fn dead_letters(topic: &str, configs: Option<&str>) -> Scene {
         })
         .await;
     });
+    scene
+}
+
+/// The only replica has a damaged first batch.
+pub(crate) fn damaged() -> Scene {
+    let mut scene = single("", "");
+    scene.write(b"damaged", 0);
+    scene.write(b"intact", 0);
+    scene.restart_after("", |dir| {
+        let file = dir.join("data/t-0/00000000000000000000.log");
+        let mut bytes = std::fs::read(&file).unwrap();
+        bytes[70] ^= 1;
+        std::fs::write(file, bytes).unwrap();
+    });
+    assert!(scene.try_run("log verify").is_err());
+    scene
+}
+
+/// `change` gets the mirror and its source, after the link `old` has copied one record.
+fn mirrored(change: impl FnOnce(&Scene, &Scene)) -> Scene {
+    let (mut scene, source) = (Scene::start(1, ""), single("", ""));
+    source.write(b"v", 0);
+    scene.run(
+        &format!("link create old --from {}", source.nodes[0].kafka),
+        "",
+    );
+    scene.run("topics describe t --json", "\"end\":1");
+    change(&scene, &source);
+    scene.source = Some(Box::new(source));
+    scene
+}
+
+pub(crate) fn recreated_source() -> Scene {
+    mirrored(|_, source| {
+        source.run("topics delete t", "");
+        source.create("t", "");
+    })
+}
+
+pub(crate) fn late_source_write() -> Scene {
+    mirrored(|scene, source| {
+        scene.run("link promote old", "");
+        source.write(b"late", 0);
+    })
+}
+
+/// The node has started from a copy of the files with which it owned the bucket.
+pub(crate) fn copied_beside_a_bucket() -> Scene {
+    let mut scene = Scene::start(1, "");
+    let bucket = scene.nodes[0].dir.path().join("bucket");
+    let options = format!(
+        "remote.log.storage.system.enable=true remote.log.storage.url=file://{}",
+        bucket.display()
+    );
+    scene.restart_after(&options, |_| ());
+    scene.create("t", "remote.storage.enable=true local.retention.ms=1");
+    scene.run("backup now", "");
+    scene.restart_after(&options, |dir| {
+        std::fs::rename(dir.join("data"), dir.join("original")).unwrap();
+        run(Command::new("cp")
+            .args(["-R", "-p", "original", "data"])
+            .current_dir(dir))
+        .unwrap();
+    });
+    scene.write(b"v", 0);
     scene
 }
