@@ -87,7 +87,10 @@ fn no_replica_delivers_early_before_or_after_a_failover() {
 
 #[test]
 fn no_replica_delivers_early_with_quorum_acks() {
-    fail_over(start(3, &[("quorum.acks", "true")]));
+    fail_over(start(
+        3,
+        &[("quorum.acks", "true"), ("min.insync.replicas", "2")],
+    ));
 }
 
 fn fail_over(mut cluster: Embedded) {

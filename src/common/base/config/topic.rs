@@ -52,20 +52,12 @@ pub fn validate_beside(
     check_combinations(&resolve(broker, overrides))
 }
 
-/// The retention as counted from a record's timestamp. `retention.ms` counts from the time when the record is due.
-pub fn retention_with_delay(retention_ms: i64, delay_ms: i64) -> i64 {
-    match retention_ms < 0 {
-        true => retention_ms,
-        false => retention_ms.saturating_add(delay_ms.max(0)),
-    }
-}
-
-/// Removing the delay releases all pending records, and must not expire them at the same time.
+/// Retention counts from a record's timestamp too, so the difference is the time that consumers have.
 fn check_delivery_delay(config: &TopicConfig) -> Result<(), InvalidConfig> {
     let (delay_ms, retention_ms) = (config.delivery_delay_ms, config.retention_ms);
-    if config.cleanup_policy.delete && (0..=delay_ms).contains(&retention_ms) {
+    if config.cleanup_policy.delete && retention_ms < config.retention_with_delay() {
         return Err(InvalidConfig::Other(format!(
-            "{DELIVERY_DELAY} ({delay_ms}) must be less than retention.ms ({retention_ms}), or removing the delay would delete pending records. Raise retention.ms, or lower the delay"
+            "retention.ms ({retention_ms}) must be at least twice {DELIVERY_DELAY} ({delay_ms}), or records would expire soon after they are due. Raise retention.ms, or lower the delay"
         )));
     }
     Ok(())
@@ -131,6 +123,14 @@ impl TopicConfig {
         Some(self.delivery_delay_ms).filter(|ms| *ms >= 0)
     }
 
+    /// `retention.ms`, raised so that consumers have at least as long as the delay to read a record.
+    pub fn retention_with_delay(&self) -> i64 {
+        match self.retention_ms {
+            ..0 => self.retention_ms,
+            ms => ms.max(self.delivery_delay_ms.saturating_mul(2)),
+        }
+    }
+
     /// Whether this config requires more than `before` to acknowledge a record: a higher `min.insync.replicas`, or `durable.acks`.
     pub fn is_stricter_than(&self, before: &Self) -> bool {
         self.min_insync_replicas > before.min_insync_replicas
@@ -157,10 +157,10 @@ mod tests {
     }
 
     #[test]
-    fn a_delivery_delay_must_end_before_the_retention() {
+    fn the_retention_must_be_twice_the_delivery_delay() {
         for (delay, other, is_valid) in [
-            ("999", ("retention.ms", "1000"), true),
-            ("1000", ("retention.ms", "1000"), false),
+            ("500", ("retention.ms", "1000"), true),
+            ("501", ("retention.ms", "1000"), false),
             ("1000", ("retention.ms", "-1"), true),
             ("-1", ("retention.ms", "0"), true),
             ("604800000", ("cleanup.policy", "delete"), false),

@@ -9,7 +9,6 @@ use super::tiers::is_enabled;
 use super::{number, topic_configs};
 use crate::{Client, ClientError, FoundOffset, Position, Refusal, When, missing_timestamps};
 use dohle_base::cold::CollectMap;
-use dohle_base::config::topic::{DELIVERY_DELAY, retention_with_delay};
 use dohle_base::types::TopicPartition;
 use dohle_explain::retention::{PartitionFacts, RetentionFacts};
 
@@ -27,9 +26,7 @@ pub fn retention<'a>(
     Box::pin(async move {
         let found = client.topic(topic, false).await?;
         let configs = topic_configs(client, topic).await?;
-        let delay_ms = number(&configs, DELIVERY_DELAY, 0);
-        let retention_ms =
-            retention_with_delay(number(&configs, "retention.ms", WEEK_MS), delay_ms);
+        let retention_ms = number(&configs, "retention.ms", WEEK_MS);
         let now_ms = Timestamp::now().as_millisecond();
         let leaders = found.partitions.iter().map(|metadata| {
             let partition = TopicPartition::new(topic, metadata.partition_index);

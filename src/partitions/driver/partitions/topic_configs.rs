@@ -35,8 +35,8 @@ impl<'a> TopicConfigs<'a> {
         }
         let resolve = |own| {
             let mut config = topic::resolve(self.broker, own);
-            config.retention_ms =
-                topic::retention_with_delay(config.retention_ms, config.delivery_delay_ms);
+            // A topic cannot set a shorter retention, but can inherit one from the broker.
+            config.retention_ms = config.retention_with_delay();
             if self.image.is_retention_held() {
                 retention_hold::apply(&mut config);
             }
@@ -83,8 +83,8 @@ mod tests {
     }
 
     #[test]
-    fn retention_counts_from_the_due_time() {
-        for (retention, delay, expected) in [("7", "6", 13), ("7", "-1", 7), ("-1", "6", -1)] {
+    fn a_retention_is_at_least_twice_the_delay() {
+        for (retention, delay, expected) in [("7", "6", 12), ("7", "3", 7), ("-1", "6", -1)] {
             let mut image = cluster_of(&[(1, None)]);
             let records = [
                 Record::topic_config("t", "retention.ms", retention),
