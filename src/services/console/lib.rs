@@ -61,7 +61,7 @@ impl Service for Console {
         hooks.on_query(traffic::report::TrafficReports);
         hooks.on_query(actions::RecentCommits);
         hooks.on_peer_request(Arc::clone(&self.logouts));
-        hooks.on_peer_request(Arc::new(admission::nonces::Claims::default()));
+        hooks.on_peer_request(Arc::new(admission::claims::Claims::default()));
     }
 
     fn routes(&self, http: &HttpState) -> Routes {

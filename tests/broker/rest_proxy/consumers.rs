@@ -76,6 +76,8 @@ async fn an_assigned_instance_seeks_and_commits() {
     assert_eq!(committed(&proxy, &instance).await, 2);
     post("offsets", json!({"partitions": offset(3)["offsets"]})).await;
     assert_eq!(committed(&proxy, &instance).await, 3);
+    post("offsets", json!({"partitions": []})).await;
+    assert_eq!(committed(&proxy, &instance).await, 4);
     let time = json!({"timestamps": [{"topic": "t", "partition": 0, "timestamp": "2020-01-01T00:00:00Z"}]});
     // An offset that is out of range is reset.
     for (path, body, from) in [

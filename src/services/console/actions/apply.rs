@@ -8,13 +8,13 @@ use futures_util::future::BoxFuture;
 
 use super::action::Action;
 use super::forms::Form;
-use super::submissions::State;
+use super::submissions::{State, identity};
 use super::{
     acls, audit, brokers, bulk, copy, groups, hanging, offset_copy, offset_removal, options,
     permissions, quotas, replicas, services, topic_options, topic_removal, topics, transactions,
     trim, users,
 };
-use crate::admission::nonces;
+use crate::admission::claims;
 use crate::admission::viewer::Viewer;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, TopicPartition};
@@ -27,7 +27,7 @@ use dohle_controller::security_changes::SecurityReply;
 use dohle_metadata_driver::zab_peer::balance_status;
 use dohle_net::http_caller::HIDDEN_DETAILS;
 use dohle_node::Node;
-use dohle_pages::fields::{Fields, NONCE};
+use dohle_pages::fields::{Fields, version_of};
 use dohle_pages::response::PageError;
 use dohle_protocol::messages::describe_transactions_response::TransactionState;
 use dohle_security::quota::QuotaKey;
@@ -105,7 +105,9 @@ pub(super) async fn apply(viewer: Viewer, action: Action, fields: Fields) -> Res
         };
         audit::describe(form, Some(&change));
         details = change.details;
-        nonces::claim(viewer.state().node()?, fields.get(NONCE)).await?;
+        if let Some(identity) = identity(viewer.name(), action.slug(), &fields) {
+            claims::claim(viewer.state().node()?, version_of(&identity)).await?;
+        }
         // This state remains after an error or a timeout.
         remember(State::Failed);
         match change.effect {

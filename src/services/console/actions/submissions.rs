@@ -4,7 +4,7 @@
 //! confirmation, so a return to that URL is recognized too. A request without a nonce does not come from a rendered form, and is not remembered.
 
 use std::collections::VecDeque;
-use std::hash::{BuildHasher as _, RandomState};
+use std::hash::{BuildHasher as _, Hash, RandomState};
 
 use parking_lot::Mutex;
 
@@ -42,12 +42,19 @@ pub(crate) struct Submissions {
     states: Mutex<VecDeque<(Key, State)>>,
 }
 
+pub(super) fn identity<'a>(
+    user: Option<&'a str>,
+    slug: &'a str,
+    fields: &'a Fields,
+) -> Option<impl Hash> {
+    let mut inputs = fields.pairs();
+    inputs.retain(|(field, _)| !is_pin(field));
+    Some((user, slug, fields.get(NONCE)?, inputs))
+}
+
 impl Submissions {
     pub(super) fn key(&self, user: Option<&str>, slug: &str, fields: &Fields) -> Option<Key> {
-        let mut inputs = fields.pairs();
-        inputs.retain(|(field, _)| !is_pin(field));
-        let form = (user, slug, fields.get(NONCE)?, inputs);
-        Some(Key(self.hasher.hash_one(form)))
+        Some(Key(self.hasher.hash_one(identity(user, slug, fields)?)))
     }
 
     pub(super) fn state(&self, key: Key) -> Option<State> {

@@ -9,7 +9,7 @@ use axum::{Extension, Json};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use crate::admission::nonces;
+use crate::admission::claims;
 use crate::admission::viewer::Viewer;
 use crate::records::decoding::Registry;
 use crate::records::decoding::SchemaError;
@@ -231,12 +231,12 @@ async fn write_records_of_form(
     records: Vec<OwnedRecord>,
 ) -> Outcome {
     let (mut progress, count) = (Progress::default(), records.len());
-    let node = viewer
-        .state()
-        .node()
-        .map_err(PageError::status_and_message)?;
-    let claimed = nonces::claim(node, form.get(NONCE).map(String::as_str)).await;
-    claimed.map_err(PageError::status_and_message)?;
+    if let Ok(node) = viewer.state().node()
+        && form.contains_key(NONCE)
+    {
+        let claimed = claims::claim(node, version_of(&(viewer.name(), topic, form))).await;
+        claimed.map_err(PageError::status_and_message)?;
+    }
     let result = write(viewer, topic, records, &mut progress).await;
     if let (Ok(()), Some(placed)) = (&result, progress.placed.first()) {
         return Ok(match count {

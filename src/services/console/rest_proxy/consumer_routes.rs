@@ -344,7 +344,7 @@ async fn look_up(
 }
 
 /// `offsets` names the last record that was processed, so the committed offset is one higher. `partitions` names the offset itself.
-/// Without either, the positions are committed.
+/// Without either, or with empty `partitions`, the positions are committed.
 async fn commit(
     viewer: &Viewer,
     consumer: &mut Consumer,
@@ -358,8 +358,8 @@ async fn commit(
             ));
         }
         Some((Some(listed), None)) => (listed, 1),
-        Some((None, Some(listed))) => (listed, 0),
-        None | Some((None, None)) => {
+        Some((None, Some(listed))) if !listed.is_empty() => (listed, 0),
+        None | Some((None, _)) => {
             consumer.commit_positions(viewer).await?;
             return Ok(json(&json!([])));
         }

@@ -1,6 +1,6 @@
-//! Ties a form's nonce to the first broker that applies it, because a load balancer can send a second click to another broker.
+//! Ties a submitted form to the first broker that applies it, because a load balancer can send a second click to another broker.
 //!
-//! Each broker remembers the outcomes of only its own submissions. The nonce's hash selects the broker that remembers which one that was.
+//! Each broker remembers the outcomes of only its own submissions. The form's digest selects the broker that remembers which one that was.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,17 +18,15 @@ use dohle_pages::response::PageError;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_CLAIMS: usize = 10_000;
-/// A rendered nonce is shorter.
-const MAX_NONCE_BYTES: usize = 64;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Claim {
-    nonce: String,
+    digest: String,
     broker: i32,
 }
 
 impl PeerRequest for Claim {
-    const NAME: &'static str = "console.claim-nonce";
+    const NAME: &'static str = "console.claim-form";
     /// The broker of the first claim.
     type Response = i32;
 }
@@ -46,7 +44,7 @@ impl PeerHandler for Claims {
         claim: Claim,
     ) -> BoxFuture<'static, PeerResponse<i32>> {
         let mut claims = self.0.lock();
-        let earlier = claims.iter().find(|other| other.nonce == claim.nonce);
+        let earlier = claims.iter().find(|other| other.digest == claim.digest);
         let (earlier, broker) = (earlier.map(|earlier| earlier.broker), claim.broker);
         if earlier.is_none() {
             claims.push_front(claim);
@@ -56,11 +54,9 @@ impl PeerHandler for Claims {
     }
 }
 
-/// Fails if another broker has applied a form with this nonce. A broker that does not respond must not block the change, so the claim then succeeds.
-pub(crate) async fn claim(node: &Node, nonce: Option<&str>) -> Result<(), PageError> {
-    let Some(nonce) = nonce.filter(|nonce| nonce.len() <= MAX_NONCE_BYTES) else {
-        return Ok(());
-    };
+/// Fails if another broker has applied the form. `digest` covers its user, its inputs and its nonce.
+/// A broker that does not respond must not block the change, so the claim then succeeds.
+pub(crate) async fn claim(node: &Node, digest: String) -> Result<(), PageError> {
     let active = Vec::from_iter(
         node.metadata()
             .brokers()
@@ -68,12 +64,12 @@ pub(crate) async fn claim(node: &Node, nonce: Option<&str>) -> Result<(), PageEr
             .map(|broker| broker.id),
     );
     let count = i32::try_from(active.len()).unwrap_or(1).max(1);
-    let index = usize::try_from(partition_of_key(nonce.as_bytes(), count)).unwrap_or(0);
+    let index = usize::try_from(partition_of_key(digest.as_bytes(), count)).unwrap_or(0);
     let Some(keeper) = active.get(index).filter(|_| count > 1) else {
         return Ok(());
     };
-    let (nonce, broker) = (nonce.to_owned(), node.id.0);
-    let request = Claim { nonce, broker };
+    let broker = node.id.0;
+    let request = Claim { digest, broker };
     match timeout(TIMEOUT, peer_requests::send(node, *keeper, &request)).await {
         Ok(Ok(first)) if first.value != broker => Err(PageError::Conflict(format!(
             "this form was already submitted to broker {}; check the result before you submit it again",
