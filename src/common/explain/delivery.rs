@@ -31,7 +31,7 @@ pub fn explain(latest: &LatestRecord) -> Option<Finding> {
                 span(latest.ahead_ms)
             )],
             format!(
-                "if that time is a mistake, check the producer's clock. `dohle log trim {topic} --partition {index} --before {next}` deletes this record and all earlier ones"
+                "if that time is a mistake, check the producer's clock. `dohle log trim {topic} --partition {index} --before {next}` deletes this record and all earlier ones. Later records that are older than retention.ms then expire"
             ),
         );
         finding.with_kind(Kind::Notice)

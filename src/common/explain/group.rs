@@ -70,7 +70,7 @@ const ALWAYS: i64 = 10;
 const SKEWED: i64 = 80;
 /// The maximum number of partitions without a committed offset to list by name. The rest are only counted.
 const NAMED_PARTITIONS: usize = 5;
-const UNKNOWN_QUOTA: &str = "cannot rule out a quota (`dohle quotas list`), because the brokers' reports on this member are unavailable";
+const UNKNOWN_QUOTA: &str = "cannot rule out a quota (`dohle quotas list`), because the brokers' reports on this consumer are unavailable";
 
 impl PartitionFacts {
     fn known_lag(&self) -> Option<u64> {
@@ -581,7 +581,7 @@ fn slow_member(facts: &GroupFacts, member: usize, sum: &Progress) -> Finding {
     Finding::new(
         cause,
         evidence,
-        "speed up the consumer's record processing, or add members (up to one per partition)",
+        "speed up the consumer's record processing, or add consumers (up to one per partition)",
     )
 }
 

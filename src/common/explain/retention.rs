@@ -123,7 +123,7 @@ fn due(facts: &RetentionFacts) -> Option<Finding> {
         .unzip();
     (!names.is_empty()).then(|| Finding::new(
         format!(
-            "all records in {} have expired and will be deleted at the next retention check",
+            "all readable records in {} have expired and will be deleted at the next retention check",
             listed(&names)
         ),
         evidence,
@@ -252,7 +252,7 @@ mod tests {
             (facts("delete", DAY, Some((100, NOW - 5))), ""),
             (
                 facts("delete", DAY, None),
-                "all records in t-0 have expired",
+                "all readable records in t-0 have expired",
             ),
             (
                 facts("delete", DAY, Some((170, -1))),

@@ -28,7 +28,7 @@ async fn a_change_that_would_be_undone_is_rejected() {
         "users delete shop",
         "users set shop",
         "acls remove User:shop read topic/pay",
-        "quotas set --user shop produce=1",
+        "quotas set --user shop produce=1B",
     ] {
         let output = user.run(line, b"new");
         let stderr = String::from_utf8_lossy(&output.stderr);
@@ -55,7 +55,7 @@ async fn a_change_that_would_be_undone_is_rejected() {
         "users set shop",
         "users set other",
         "users delete other",
-        "quotas set --user shop produce=1024 consume=5",
+        "quotas set --user shop produce=1024 consume=5B",
         "acls deny User:shop all topic/*",
     ] {
         user.stdout(line, "\u{feff}leaked\r\n".as_bytes());
@@ -87,7 +87,7 @@ fn check_previews_the_changes_on_standard_error() {
 #[test]
 fn a_cluster_link_leaves_declared_entries_alone() {
     let (source, user) = (User::new(), declaring());
-    source.text("quotas set --user shop produce=1 consume=2");
+    source.text("quotas set --user shop produce=1B consume=2B");
     let broker = user.broker.broker(1).unwrap();
     let node = format!(
         "--set http.listen={} --set http.token=hush",

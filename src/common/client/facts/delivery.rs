@@ -48,8 +48,11 @@ async fn latest_records(
     let leaders = client.leaders_of(delayed.into_iter()).await?;
     let newest = client.log_offsets(&leaders, When::Newest).await?;
     let mut ends = client.log_ends(&leaders).await?;
+    let mut visible_ends = client.offsets(&leaders, When::End, false).await?;
     let latest = newest.into_iter().filter_map(|(partition, found)| {
-        let found = found.ok()?;
+        // The lookup also finds a record that has been deleted from the first segment.
+        let visible_end = visible_ends.remove(&partition)?.ok()?.offset;
+        let found = found.ok().filter(|found| found.offset >= visible_end)?;
         Some(LatestRecord {
             offset: found.offset,
             ahead_ms: found.timestamp.saturating_sub(before_now(0)),

@@ -9,7 +9,7 @@ const COMMANDS: &[(Kind, &str)] = &[
          topics restore t|topics purge t|\
          groups describe g|groups reset g --to end|groups delete g|configs describe broker|configs set broker a=1|\
          configs reset broker a|acls list|acls allow User:a read cluster|acls deny User:a read cluster|\
-         acls remove User:a read cluster|users list|users add a|users set a|users delete a|quotas list|quotas set --user a produce=1|\
+         acls remove User:a read cluster|users list|users add a|users set a|users delete a|quotas list|quotas set --user a produce=1MiB|\
          quotas reset --user a produce|reassign list|reassign move t --to 1|reassign cancel t|transactions list|\
          transactions describe x|log dirs|log sizes|log trim t --before end|explain|explain group g|explain partition t|\
          explain broker 1|explain disk|explain memory|explain zones|explain retention t|explain client c|explain clients|\
@@ -381,7 +381,7 @@ fn destructive_commands_name_their_target() {
         ("topics list", false),
         ("acls allow User:a read cluster", true),
         ("users set a", true),
-        ("quotas set --user a produce=1", true),
+        ("quotas set --user a produce=1MiB", true),
         ("tables list node.toml", false),
         ("tables drop t node.toml", true),
         ("tables take-over t node.toml", true),

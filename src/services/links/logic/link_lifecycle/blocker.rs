@@ -72,7 +72,7 @@ impl fmt::Display for Blocker {
             ),
             Self::SourceHasUncommitted(topic) => write!(
                 f,
-                "{topic} has uncommitted records on the source cluster; a replica there may be lagging"
+                "{topic} has uncommitted records on the source cluster; a replica there may be lagging, or they are not yet due (delivery.delay.ms)"
             ),
             Self::SourceHasOpenTransaction(topic) => {
                 write!(f, "{topic} has an open transaction on the source cluster")
@@ -108,7 +108,7 @@ impl fmt::Display for Blocker {
                 "promoted topics are still receiving records on this cluster; stop their producers",
             ),
             Self::LocalUncommitted => f.write_str(
-                "this cluster has uncommitted records: a transaction is open, or a replica is lagging",
+                "this cluster has uncommitted records: a transaction is open, a replica is lagging, or they are not yet due (delivery.delay.ms)",
             ),
             Self::Diverged(partition) => write!(
                 f,
