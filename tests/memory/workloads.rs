@@ -111,10 +111,24 @@ pub fn topics(fixture: &Fixture, numbers: Range<usize>) {
     }
 }
 
+/// Tables and queues keep their largest capacity, which would otherwise depend on how far the disk lags behind.
+fn await_directories(fixture: &Fixture, count: usize) {
+    let config = fixture.cluster.broker(1).unwrap().node.config();
+    eventually(|| {
+        let entries = std::fs::read_dir(&config.log_dirs[0]).unwrap().flatten();
+        let of_topic =
+            entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("t-"));
+        let found = of_topic.count();
+        (found == count).then_some(()).ok_or(found)
+    });
+}
+
 pub fn deleted_idle_topics(fixture: &Fixture, numbers: Range<usize>) {
     for _ in numbers {
         accept(fixture, new_topic("t", 250, &[]));
+        await_directories(fixture, 250);
         delete_topic(fixture, "t");
+        await_directories(fixture, 0);
     }
 }
 
