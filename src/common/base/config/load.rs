@@ -532,8 +532,8 @@ mod tests {
                 "num.partitions: invalid value \"x\": Not a number of type INT",
             ),
             (
-                "log.retention.ms = \"7days\"",
-                "log.retention.ms: invalid value \"7days\": Not a number of type LONG (write 7d, 12h, 30m, 10s, 500ms or a number of ms)",
+                "log.retention.ms = \"7years\"",
+                "log.retention.ms: invalid value \"7years\": Not a number of type LONG (write 7d, 12h, 30m, 10s, 500ms or a number of ms)",
             ),
             (
                 "http.listen = \"localhost:99999\"",

@@ -52,10 +52,18 @@ pub fn validate_beside(
     check_combinations(&resolve(broker, overrides))
 }
 
+/// Raises a retention so that consumers have at least as long as the delay to read a record.
+pub fn retention_with_delay(retention_ms: i64, delay_ms: i64) -> i64 {
+    match retention_ms {
+        ..0 => retention_ms,
+        _ => retention_ms.max(delay_ms.saturating_mul(2)),
+    }
+}
+
 /// Retention counts from a record's timestamp too, so the difference is the time that consumers have.
 fn check_delivery_delay(config: &TopicConfig) -> Result<(), InvalidConfig> {
     let (delay_ms, retention_ms) = (config.delivery_delay_ms, config.retention_ms);
-    if config.cleanup_policy.delete && retention_ms < config.retention_with_delay() {
+    if config.cleanup_policy.delete && retention_ms < retention_with_delay(retention_ms, delay_ms) {
         return Err(InvalidConfig::Other(format!(
             "retention.ms ({retention_ms}) must be at least twice {DELIVERY_DELAY} ({delay_ms}), or records would expire soon after they are due. Raise retention.ms, or lower the delay"
         )));
@@ -121,14 +129,6 @@ impl TopicConfig {
     /// `delivery.delay.ms`, unless delayed delivery is disabled.
     pub fn delivery_delay(&self) -> Option<i64> {
         Some(self.delivery_delay_ms).filter(|ms| *ms >= 0)
-    }
-
-    /// `retention.ms`, raised so that consumers have at least as long as the delay to read a record.
-    pub fn retention_with_delay(&self) -> i64 {
-        match self.retention_ms {
-            ..0 => self.retention_ms,
-            ms => ms.max(self.delivery_delay_ms.saturating_mul(2)),
-        }
     }
 
     /// Whether this config requires more than `before` to acknowledge a record: a higher `min.insync.replicas`, or `durable.acks`.

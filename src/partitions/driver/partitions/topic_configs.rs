@@ -36,7 +36,8 @@ impl<'a> TopicConfigs<'a> {
         let resolve = |own| {
             let mut config = topic::resolve(self.broker, own);
             // A topic cannot set a shorter retention, but can inherit one from the broker.
-            config.retention_ms = config.retention_with_delay();
+            config.retention_ms =
+                topic::retention_with_delay(config.retention_ms, config.delivery_delay_ms);
             if self.image.is_retention_held() {
                 retention_hold::apply(&mut config);
             }

@@ -127,16 +127,16 @@ fn retention_and_uploads_stop_at_the_first_pending_batch() {
 
 #[test]
 fn compaction_and_tables_stop_at_the_first_pending_batch() {
-    let delayed = Delayed::new(&[("cleanup.policy", "compact")]);
-    let (partition, now) = (&delayed.partition, TimestampMs(1000));
-    for timestamp in [1000, 1000, 2000] {
-        let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
-        batch.append(TimestampMs(timestamp), Some(b"key"), Some(b"value"), &[]);
-        let appended = partition.append(&batch.build(), AppendOrigin::Client, false, now);
-        appended.unwrap();
-        partition.roll_for_upload().unwrap();
-    }
-    for (now, end) in [(1500, Offset(2)), (2100, Offset(3))] {
+    for (now, end) in [(2050, Offset(2)), (2100, Offset(3))] {
+        let delayed = Delayed::new(&[("cleanup.policy", "compact")]);
+        let partition = &delayed.partition;
+        for timestamp in [1000, 1000, 2000].map(TimestampMs) {
+            let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
+            batch.append(timestamp, Some(b"key"), Some(b"value"), &[]);
+            let appended = partition.append(&batch.build(), AppendOrigin::Client, false, timestamp);
+            appended.unwrap();
+            partition.roll_for_upload().unwrap();
+        }
         delayed.advance_to(now);
         let table = partition.table_view(Offset::ZERO, LeaderEpoch::UNKNOWN);
         assert_eq!(table.unwrap().readable.end, end);
