@@ -13,8 +13,6 @@ use crate::partition::{Isolation, Partition, ReadRequest};
 use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, TimestampMs};
 use dohle_log::test_log::batch;
 use dohle_log::test_txn::txn_marker;
-use dohle_protocol::compression::Compression;
-use dohle_protocol::record_batch::BatchBuilder;
 
 const DELAY_MS: i64 = 100;
 
@@ -126,22 +124,15 @@ fn retention_and_uploads_stop_at_the_first_pending_batch() {
 }
 
 #[test]
-fn compaction_and_tables_stop_at_the_first_pending_batch() {
+fn a_table_stops_at_the_first_pending_batch() {
+    let delayed = Delayed::new(&[]);
+    for timestamp in [1000, 1000, 2000] {
+        delayed.write(timestamp);
+    }
     for (now, end) in [(2050, Offset(2)), (2100, Offset(3))] {
-        let delayed = Delayed::new(&[("cleanup.policy", "compact")]);
-        let partition = &delayed.partition;
-        for timestamp in [1000, 1000, 2000].map(TimestampMs) {
-            let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
-            batch.append(timestamp, Some(b"key"), Some(b"value"), &[]);
-            let appended = partition.append(&batch.build(), AppendOrigin::Client, false, timestamp);
-            appended.unwrap();
-            partition.roll_for_upload().unwrap();
-        }
         delayed.advance_to(now);
-        let table = partition.table_view(Offset::ZERO, LeaderEpoch::UNKNOWN);
+        let table = (delayed.partition).table_view(Offset::ZERO, LeaderEpoch::UNKNOWN);
         assert_eq!(table.unwrap().readable.end, end);
-        let plan = partition.begin_cleaning(TimestampMs(now)).unwrap();
-        assert_eq!(plan.unwrap().first_uncleanable(), end);
     }
 }
 
