@@ -337,6 +337,7 @@ fn one_setting(_shared: &str) -> Result<()> {
     ensure!(!has_text("omitted-record")?);
     run(&lost, "topics restore orders --as copy")?;
     ensure!(run(&lost, "consume copy --raw")?.trim() == "first");
+    run(&lost, "backup now")?;
     let end = spoken::end(&lost.address, "cache")?;
     lost.end_anyhow(Signal::KILL)?;
 
@@ -344,6 +345,7 @@ fn one_setting(_shared: &str) -> Result<()> {
     let report = restored.command(&["restore"])?;
     ensure!(report.contains("topic cache is restored empty"), "{report}");
     restored.launch()?;
+    ensure!(run(&restored, "consume copy --raw")?.trim() == "first");
     run(&restored, "produce orders second")?;
     ensure!(
         run(&restored, "consume orders --raw")?
