@@ -14,6 +14,7 @@ use kafka_protocol::messages::delete_records_request::{
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{DeleteRecordsRequest, ListOffsetsRequest};
 
+use crate::advice::scenes::{self, Scene};
 use crate::http_rights::ask;
 
 const TOPIC: &str = "retries";
@@ -200,4 +201,64 @@ fn commands_account_for_pending_records() {
     expect("groups reset g --to end --yes --json", r#""after":3"#);
     expect("log trim q --before 1 --yes --json", r#""start":1"#);
     expect("topics truncate q --yes --json", r#""start":3"#);
+}
+
+#[test]
+fn the_delay_is_not_removed_while_it_protects_records() {
+    let configs = "delivery.delay.ms=3600000 message.timestamp.type=LogAppendTime";
+    let scene = scenes::single(
+        "log.retention.check.interval.ms=50 log.deletion.grace.ms=0",
+        configs,
+    );
+    scene.run("produce t pending", "");
+    scene.run("configs set broker log.retention.ms=1ms --yes", "");
+    scene.run("configs describe broker/1", "log.retention.ms");
+    let release = "configs set topic/t delivery.delay.ms=-1";
+    let error = scene.try_run(release).unwrap_err().to_string();
+    assert!(error.contains("Also set retention.ms=7200000"), "{error}");
+    scene.run(&format!("{release} retention.ms=7200000"), "");
+    scene.run("consume t --raw", "pending");
+}
+
+#[test]
+fn a_reverse_link_waits_for_pending_records_and_counts_them_on_the_source() {
+    let (source, scene) = (Scene::start(1, ""), Scene::start(2, ""));
+    let set_delay = |scene: &Scene, delay: &str| {
+        scene.run(
+            &format!("configs set topic/t delivery.delay.ms={delay}"),
+            "",
+        );
+    };
+    source.run("topics create t --partitions 1", "");
+    scene.run(
+        &format!("link create old --from {}", source.nodes[0].kafka),
+        "",
+    );
+    scene.run("link promote old", "");
+    // Node 1 checks the link, and must ask the leader for the end offset.
+    scene.run("reassign move t --to 2 --replicas 1", "");
+    scene.run("topics describe t --json", r#""replicas":[2]"#);
+    scene.run("link reverse old", "");
+    set_delay(&source, "1h");
+    for count in 1..=2 {
+        scene.write(b"copied", 0);
+        source.nodes[0].wait_for("/topics/t", &format!(r#""pending":{count}"#));
+    }
+    set_delay(&scene, "1h");
+    scene.nodes[1].wait_for("/topics/t", r#""pending":2"#);
+    scene.write(b"pending", 0);
+    std::thread::scope(|scope| {
+        let (address, status) = (&scene.nodes[0].kafka, "link status old");
+        let finish = scope.spawn(move || {
+            let mut command = std::process::Command::new(crate::process::BINARY);
+            dohle_testkit::process::run(
+                command.args(["link", "reverse", "old", "--finish", "-b", address]),
+            )
+        });
+        scene.run(status, "not yet due");
+        set_delay(&scene, "-1");
+        finish.join().unwrap().unwrap();
+    });
+    set_delay(&source, "-1");
+    source.run("consume t --raw", "copied\ncopied\npending\n");
 }

@@ -27,6 +27,7 @@ use crate::partitions::replay_on_scratch;
 use crate::records::{ConfigRecord, ConfigResourceType, Record};
 use crate::topics;
 use crate::topics::topic_policy::Policy;
+use dohle_base::config::topic::validate_delay_change;
 use dohle_base::config::{ConfigOverrides, ConfigText, retention_hold, tiered_topic};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
@@ -230,7 +231,9 @@ fn change(
     schema.validate(resource, &overrides)?;
     if resource.kind == ConfigResourceType::Topic {
         let before = image.configs(resource.kind, &resource.name);
+        let broker = schema.broker_config().unwrap_or_default();
         tiered_topic::validate_change(before, &overrides)
+            .and_then(|()| validate_delay_change(&broker, before, &overrides))
             .map_err(|error| ApiError::new(ErrorCode::InvalidConfig, error.to_string()))?;
         defaults::check_essentials(&resource.name, before, &overrides)?;
         let unmarked = image

@@ -6,7 +6,7 @@ use super::overrides::ConfigOverrides;
 use super::quorum_options::{QUORUM_OPTIONS, QuorumOptions};
 use super::service_topic_options;
 use super::topic_options::{TOPIC_OPTIONS, TopicConfig};
-use super::value::Unit;
+use super::value::{TimestampType, Unit};
 
 pub const DELIVERY_DELAY: &str = "delivery.delay.ms";
 
@@ -52,20 +52,38 @@ pub fn validate_beside(
     check_combinations(&resolve(broker, overrides))
 }
 
-/// Raises a retention so that consumers have at least as long as the delay to read a record.
-pub fn retention_with_delay(retention_ms: i64, delay_ms: i64) -> i64 {
-    match retention_ms {
-        ..0 => retention_ms,
-        _ => retention_ms.max(delay_ms.saturating_mul(2)),
+fn check_delivery_delay(config: &TopicConfig) -> Result<(), InvalidConfig> {
+    let (retention_ms, needed_ms) = (config.retention_ms, config.retention_with_delay());
+    if !config.cleanup_policy.delete || retention_ms == needed_ms {
+        return Ok(());
     }
+    let (schedule, remedy) = match config.message_timestamp_type {
+        TimestampType::CreateTime => (
+            " plus message.timestamp.after.max.ms",
+            "lower one of those, or set message.timestamp.type=LogAppendTime",
+        ),
+        TimestampType::LogAppendTime => ("", "or lower the delay"),
+    };
+    Err(InvalidConfig::Other(format!(
+        "retention.ms ({retention_ms}) must be at least {needed_ms}, or records would expire soon after they are due: they can be pending for half of that time, which is {DELIVERY_DELAY}{schedule}. Raise retention.ms, {remedy}"
+    )))
 }
 
-/// Retention counts from a record's timestamp too, so the difference is the time that consumers have.
-fn check_delivery_delay(config: &TopicConfig) -> Result<(), InvalidConfig> {
-    let (delay_ms, retention_ms) = (config.delivery_delay_ms, config.retention_ms);
-    if config.cleanup_policy.delete && retention_ms < retention_with_delay(retention_ms, delay_ms) {
+/// A topic that has inherited too short a retention keeps its records only because of its delay. Only a change of `retention.ms` may shorten that time.
+pub fn validate_delay_change(
+    broker: &BrokerConfig,
+    before: &ConfigOverrides,
+    after: &ConfigOverrides,
+) -> Result<(), InvalidConfig> {
+    if !before.contains_key(DELIVERY_DELAY) {
+        return Ok(());
+    }
+    let (old, new) = (resolve(broker, before), resolve(broker, after));
+    let (retention_ms, needed_ms) = (old.retention_ms, old.retention_with_delay());
+    let deletes = old.cleanup_policy.delete && new.cleanup_policy.delete;
+    if deletes && new.retention_ms == retention_ms && new.retention_with_delay() < needed_ms {
         return Err(InvalidConfig::Other(format!(
-            "retention.ms ({retention_ms}) must be at least twice {DELIVERY_DELAY} ({delay_ms}), or records would expire soon after they are due. Raise retention.ms, or lower the delay"
+            "this change would delete pending records that are older than the inherited retention.ms ({retention_ms}). Also set retention.ms={needed_ms}, and remove it when consumers have read them"
         )));
     }
     Ok(())
@@ -131,6 +149,21 @@ impl TopicConfig {
         Some(self.delivery_delay_ms).filter(|ms| *ms >= 0)
     }
 
+    /// `retention.ms`, raised to twice the longest time for which a record can be pending. Retention counts from the timestamp too, so
+    /// consumers have the other half. A record also waits behind one that its producer has scheduled.
+    pub fn retention_with_delay(&self) -> i64 {
+        let schedule_ms = match self.message_timestamp_type {
+            TimestampType::CreateTime => self.message_timestamp_after_max_ms,
+            TimestampType::LogAppendTime => 0,
+        };
+        match self.delivery_delay().filter(|_| self.retention_ms >= 0) {
+            Some(delay_ms) => {
+                (delay_ms.saturating_add(schedule_ms).saturating_mul(2)).max(self.retention_ms)
+            }
+            None => self.retention_ms,
+        }
+    }
+
     /// Whether this config requires more than `before` to acknowledge a record: a higher `min.insync.replicas`, or `durable.acks`.
     pub fn is_stricter_than(&self, before: &Self) -> bool {
         self.min_insync_replicas > before.min_insync_replicas
@@ -156,19 +189,53 @@ mod tests {
         }
     }
 
+    fn configs(line: &str) -> ConfigOverrides {
+        overrides(&Vec::from_iter(
+            line.split(' ').filter_map(|pair| pair.split_once('=')),
+        ))
+    }
+
     #[test]
-    fn the_retention_must_be_twice_the_delivery_delay() {
-        for (delay, other, is_valid) in [
-            ("500", ("retention.ms", "1000"), true),
-            ("501", ("retention.ms", "1000"), false),
-            ("1000", ("retention.ms", "-1"), true),
-            ("-1", ("retention.ms", "0"), true),
-            ("604800000", ("cleanup.policy", "delete"), false),
-            ("604800000", ("cleanup.policy", "compact"), true),
+    fn the_retention_must_be_twice_the_longest_wait() {
+        let (append_time, ahead) = (
+            "message.timestamp.type=LogAppendTime",
+            "message.timestamp.after.max.ms",
+        );
+        for (delay, others, is_valid) in [
+            (500, format!("retention.ms=1000 {append_time}"), true),
+            (501, format!("retention.ms=1000 {append_time}"), false),
+            (400, format!("retention.ms=1000 {ahead}=100"), true),
+            (400, format!("retention.ms=1000 {ahead}=101"), false),
+            (0, "retention.ms=3600000".to_owned(), false),
+            (0, format!("{ahead}={}", i64::MAX), false),
+            (0, format!("{ahead}={} retention.ms=-1", i64::MAX), true),
+            (-1, "retention.ms=0".to_owned(), true),
+            (604_800_000, "cleanup.policy=delete".to_owned(), false),
+            (604_800_000, "cleanup.policy=compact".to_owned(), true),
         ] {
-            let set = overrides(&[(DELIVERY_DELAY, delay), other]);
+            let set = configs(&format!("{DELIVERY_DELAY}={delay} {others}"));
             let outcome = validate_beside(&BrokerConfig::default(), &set);
-            assert_eq!(outcome.is_ok(), is_valid, "{delay} {other:?}");
+            assert_eq!(outcome.is_ok(), is_valid, "{delay} {others}");
+        }
+    }
+
+    #[test]
+    fn a_shorter_delay_does_not_shorten_the_retention() {
+        let short = crate::config::load(None, &["log.retention.ms=1000".to_owned()]).unwrap();
+        let before = configs("delivery.delay.ms=60000");
+        for (after, is_valid) in [
+            ("", false),
+            ("delivery.delay.ms=-1", false),
+            (
+                "delivery.delay.ms=60000 message.timestamp.type=LogAppendTime",
+                false,
+            ),
+            ("retention.ms=7320000", true),
+            ("cleanup.policy=compact", true),
+        ] {
+            let check = |broker| validate_delay_change(broker, &before, &configs(after));
+            assert_eq!(check(&short).is_ok(), is_valid, "{after}");
+            assert!(check(&BrokerConfig::default()).is_ok(), "{after}");
         }
     }
 

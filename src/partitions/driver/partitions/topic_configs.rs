@@ -36,8 +36,7 @@ impl<'a> TopicConfigs<'a> {
         let resolve = |own| {
             let mut config = topic::resolve(self.broker, own);
             // A topic cannot set a shorter retention, but can inherit one from the broker.
-            config.retention_ms =
-                topic::retention_with_delay(config.retention_ms, config.delivery_delay_ms);
+            config.retention_ms = config.retention_with_delay();
             if self.image.is_retention_held() {
                 retention_hold::apply(&mut config);
             }
@@ -90,6 +89,7 @@ mod tests {
             let records = [
                 Record::topic_config("t", "retention.ms", retention),
                 Record::topic_config("t", topic::DELIVERY_DELAY, delay),
+                Record::topic_config("t", "message.timestamp.type", "LogAppendTime"),
             ];
             commit(&mut image, &records);
             let config = TopicConfigs::new(&image, &BrokerConfig::default()).of("t");

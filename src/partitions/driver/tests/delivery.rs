@@ -13,6 +13,8 @@ use crate::partition::{Isolation, Partition, ReadRequest};
 use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, TimestampMs};
 use dohle_log::test_log::batch;
 use dohle_log::test_txn::txn_marker;
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::BatchBuilder;
 
 const DELAY_MS: i64 = 100;
 
@@ -133,6 +135,26 @@ fn a_table_stops_at_the_first_pending_batch() {
         delayed.advance_to(now);
         let table = (delayed.partition).table_view(Offset::ZERO, LeaderEpoch::UNKNOWN);
         assert_eq!(table.unwrap().readable.end, end);
+    }
+}
+
+#[test]
+fn a_pending_record_does_not_replace_a_visible_one() {
+    for (now, end) in [(2050, Offset(2)), (2100, Offset(3))] {
+        let delayed = Delayed::new(&[("cleanup.policy", "compact")]);
+        let partition = &delayed.partition;
+        for timestamp in [1000, 1000, 2000].map(TimestampMs) {
+            let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
+            batch.append(timestamp, Some(b"key"), Some(b"value"), &[]);
+            let appended = partition.append(&batch.build(), AppendOrigin::Client, false, timestamp);
+            appended.unwrap();
+            partition.roll_for_upload().unwrap();
+        }
+        // The cleaner reads only flushed segments.
+        partition.flush();
+        delayed.advance_to(now);
+        let plan = partition.begin_cleaning(TimestampMs(now)).unwrap();
+        assert_eq!(plan.unwrap().first_uncleanable(), end);
     }
 }
 
