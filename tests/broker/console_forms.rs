@@ -200,8 +200,10 @@ async fn perform([broker, other]: [&Broker; 2], step: &Value) {
             again.page
         );
         let elsewhere = Tab::load(other, applied.request.clone()).await;
+        // The action may have removed its own subject.
+        let is_claimed = elsewhere.page.contains("already submitted to broker 3");
         assert!(
-            (400..500).contains(&elsewhere.status),
+            elsewhere.status == 404 || elsewhere.status == 409 && is_claimed,
             "another broker has applied {action} again: {}",
             elsewhere.page
         );

@@ -134,6 +134,13 @@ async fn previews_describe_the_cluster() {
     open("copy-records?name=t&target=t&preview=true")
         .await
         .expect(200, ">5B<");
+    run("topics create table --config cleanup.policy=compact");
+    run("topics create tiny --config max.message.bytes=4");
+    for (target, cause) in [("table", "has no key"), ("tiny", "is larger than")] {
+        let preview = open(&format!("copy-records?name=t&target={target}&preview=true")).await;
+        preview.expect(200, &format!("offset 0 of partition 0 {cause}"));
+        assert!(preview.form("copy-records", true).is_none());
+    }
 
     commit(broker, "g", 1).await;
     let reset = "reset-offsets?name=g&preview=true";

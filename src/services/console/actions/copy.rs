@@ -20,11 +20,13 @@ use crate::records::record::StoredRecord;
 use crate::records::record_query::{RecordQuery, time_of};
 use crate::records::record_source::RecordSource;
 use crate::records::scan::{Scan, ScannedPage};
+use dohle_base::config::{TopicConfig, topic};
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics;
 use dohle_base::units;
 use dohle_client::log_position::Moment;
 use dohle_client::{NewRecord, Placed, Producer, ProducerOptions, Range};
+use dohle_controller::records::ConfigResourceType;
 use dohle_net::http_audit;
 use dohle_pages::components::{Tone, grouped, preview_or_error, tile, warning};
 use dohle_pages::fields::{OFFSETS, VERSION, stale_preview, version_of};
@@ -42,6 +44,7 @@ pub(super) struct Plan {
     query: RecordQuery,
     target: String,
     target_partitions: i32,
+    target_config: TopicConfig,
     keeps_partitions: bool,
     keeps_timestamps: bool,
     /// False once the range has been charged to the consume quota.
@@ -164,6 +167,10 @@ impl Plan {
             target_partitions: i32::try_from(target.partition_count())
                 .unwrap_or(i32::MAX)
                 .max(1),
+            target_config: topic::resolve(
+                &form.viewer.state().node()?.config(),
+                image.configs(ConfigResourceType::Topic, name),
+            ),
             keeps_partitions,
             keeps_timestamps: form.fields.exact("timestamps") == "keep",
             is_metered: true,
@@ -203,6 +210,7 @@ impl Plan {
     async fn count(&self, form: Form<'_>, time: Duration) -> Result<(Totals, String), PageError> {
         let (mut scan, mut totals, started) = (self.scan(form), Totals::default(), Instant::now());
         while let Some(page) = scan.next_page().await? {
+            (page.records.iter()).try_for_each(|record| self.check(&record.stored))?;
             totals.records += page.records.len();
             totals.bytes += page
                 .records
@@ -223,18 +231,38 @@ impl Plan {
         Ok((totals, version))
     }
 
+    /// A record that is certain to stop the copy fails the preview, so that nothing is written.
+    fn check(&self, record: &StoredRecord) -> Result<(), PageError> {
+        let (target, config) = (&self.target, &self.target_config);
+        let cause = if !record.is_whole() {
+            "is too large for the console, or has more than 100,000 headers. Copy it with a client"
+                .to_owned()
+        } else if record.key.is_none() && config.cleanup_policy.compact {
+            format!(
+                "has no key, which the compacted topic {target} requires. Exclude it with the range or the filter"
+            )
+        } else if usize::try_from(config.max_message_bytes)
+            .is_ok_and(|max| content_bytes(record) > max)
+        {
+            format!(
+                "is larger than max.message.bytes of topic {target}. Raise that option, or exclude the record"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(PageError::Conflict(format!(
+            "The record at offset {} of partition {} {cause}.",
+            record.offset, record.partition
+        )))
+    }
+
     fn add(
         &self,
         producer: &mut Producer<'_>,
         record: &StoredRecord,
         progress: &mut Progress,
     ) -> Result<bool, PageError> {
-        if !record.is_whole() {
-            return Err(PageError::Conflict(format!(
-                "The record at offset {} of partition {} is too large for the console, or has more than 100,000 headers. Copy it with a client.",
-                record.offset, record.partition
-            )));
-        }
+        self.check(record)?;
         let headers: Vec<Header<'_>> = record
             .headers()
             .map(|(key, value)| Header { key, value })
