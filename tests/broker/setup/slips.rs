@@ -156,6 +156,33 @@ fn an_expired_token_is_rejected() {
 }
 
 #[test]
+fn a_script_gets_the_token_and_the_outcome_as_json() {
+    let [mut first, second] = [1, 2].map(Machine::new);
+    let outcome = |machine: &Machine, line: &str| -> serde_json::Value {
+        create_files(machine, &format!("{line} --json"))
+            .parse()
+            .unwrap()
+    };
+    let created = outcome(&first, "init");
+    assert_eq!(created["changed"], true);
+    let join = join_line(created["message"].as_str().unwrap());
+    assert!(
+        join.contains(created["token"].as_str().unwrap()),
+        "{created}"
+    );
+    assert_eq!(outcome(&first, "init")["changed"], false);
+    first.start("init");
+    for is_changed in [true, false] {
+        let joined = outcome(&second, &join);
+        assert!(
+            joined["changed"] == is_changed && joined["token"].is_null(),
+            "{joined}"
+        );
+        assert!(second.path(joined["file"].as_str().unwrap()).exists());
+    }
+}
+
+#[test]
 fn a_repeated_command_changes_nothing() {
     let [mut first, mut second] = [1, 2].map(Machine::new);
     let join = join_line(&first.start("init"));
