@@ -20,6 +20,7 @@ mod damage_table;
 pub mod dohle;
 pub mod exactly_once;
 mod explain;
+mod explain_disks;
 mod explain_groups;
 mod explain_stages;
 mod first_day;

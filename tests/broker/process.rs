@@ -61,6 +61,10 @@ impl BrokerProcess {
         self.process = None;
     }
 
+    pub(crate) fn pause(&self) {
+        self.process.as_ref().unwrap().signal(Signal::STOP).unwrap();
+    }
+
     /// Returns whether the exit status reports a clean shutdown.
     pub(crate) fn stop(&mut self) -> bool {
         let mut process = self.process.take().unwrap();

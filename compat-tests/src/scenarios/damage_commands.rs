@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::Test;
 use super::damage::{Fault, Outcome, files, flip_text, log_command, metric, outcome, stop};
+use super::explain::Asker;
 use super::rolling::{start_older, with_older};
 use crate::broker::run_dohle;
 use crate::ensemble::{Cluster, Nodes as _};
@@ -41,6 +42,10 @@ pub fn listed() -> Vec<Test> {
         .ours_only(),
         Test::new("damage::skip_keeps_what_a_lagging_replica_has", |_| {
             skip_with_lagging_replica()
+        })
+        .ours_only(),
+        Test::new("damage::skip_chooses_one_of_two_compacted_logs", |_| {
+            skip_in_one_of_two_logs()
         })
         .ours_only(),
         with_older("damage::rollback_and_second_upgrade", rollback),
@@ -227,6 +232,11 @@ fn skip_with_lagging_replica() -> Result<()> {
             Ok(expect(preview, false, &parts).is_ok())
         })?;
     }
+    let asker = Asker {
+        address: address.clone(),
+    };
+    let advised = asker.advised("t", "is damaged", "log skip")?;
+    ensure!(advised == format!("log {skip}"), "{advised}");
     // Either broker may lead, and no number of skips may discard the first record.
     wait::soon("both logs are repaired", || {
         let mut are_intact = true;
@@ -237,7 +247,52 @@ fn skip_with_lagging_replica() -> Result<()> {
         Ok(are_intact)
     })?;
     spoken::shown(&address, "t", |shown| shown.in_sync == 3)?;
+    asker.await_end("t", "is damaged")?;
     values.remove(30);
+    check_records(&cluster, "t", &values)
+}
+
+/// Both replicas of a cleaned log are damaged, at different offsets.
+fn skip_in_one_of_two_logs() -> Result<()> {
+    let cluster = Cluster::start(2, &[NO_SCRUBBER, "log.cleaner.backoff.ms=100"])?;
+    cluster.wait_until_whole()?;
+    let (address, mut values) = (cluster.address(1), spoken::values("t", RECORDS));
+    spoken::create(&address, "t", &[1, 2], COMPACTED)?;
+    spoken::end(&address, "t")?;
+    write_keyed(&address, "t-0", "superseded")?;
+    values
+        .iter()
+        .try_for_each(|value| write_keyed(&address, value, value))?;
+    (1..=2).try_for_each(|node| wait_until_cleaned(&cluster, node))?;
+    for (node, text) in [(2, "t-5"), (1, "t-3")] {
+        stop(&cluster, node, Signal::TERM)?;
+        let folder = folder(&cluster, node, "t");
+        flip_text(&folder, text)?;
+        files(&folder, "manifest")
+            .iter()
+            .try_for_each(fs::remove_file)?;
+    }
+    cluster.restart_all()?;
+    cluster.wait_until_whole()?;
+    for node in [1, 2] {
+        log_command(&cluster, node, "verify --topic t")?;
+    }
+    let asker = Asker { address };
+    let advised = asker.advised(
+        "t",
+        "on broker 1 is damaged",
+        "log skip --topic t --partition 0 --offsets",
+    )?;
+    let skip = advised
+        .replace("log ", "")
+        .replace("FIRST-LAST", "4-4 --yes");
+    expect(
+        log_command(&cluster, 1, &skip)?,
+        true,
+        &["skipped offsets 4-4"],
+    )?;
+    asker.await_end("t", "is damaged")?;
+    values.remove(3);
     check_records(&cluster, "t", &values)
 }
 

@@ -11,17 +11,12 @@ use dohle_testkit::wait;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::log_dirs::Mount;
-use super::{Test, explain_stages};
+use super::{Test, explain_disks, explain_stages};
+use crate::binary;
 use crate::broker::Broker;
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::{binary, paths};
 
 pub fn listed() -> Vec<Test> {
-    let mut disk = Test::new("dohle::explain_names_what_fills_a_disk", |_| disk());
-    if let Err(error) = Mount::new(&paths::unique("probe")) {
-        disk.forbidden = Some(format!("no file system can be mounted here ({error:#})"));
-    }
     let mut stages = Test::new("dohle::explain_names_the_stage_of_a_slow_produce", |_| {
         explain_stages::causes()
     });
@@ -36,15 +31,15 @@ pub fn listed() -> Vec<Test> {
         Test::new("dohle::console_responds_while_a_broker_hangs", |_| {
             hanging_broker()
         }),
-        disk,
         stages,
     ];
-    tests.map(Test::ours_only).into()
+    let tests = tests.into_iter().chain(explain_disks::listed());
+    tests.map(Test::ours_only).collect()
 }
 
 /// The output for a healthy cluster.
 const WELL: &str = "no problems found";
-const DAY_MS: i64 = 86_400_000;
+pub(super) const DAY_MS: i64 = 86_400_000;
 
 pub(super) struct Asker {
     pub(super) address: String,
@@ -98,6 +93,38 @@ impl Asker {
             Ok(is_told)
         });
         heard.with_context(|| format!("explain {words}: {told}"))
+    }
+
+    /// The advice of the first finding whose cause contains `cause`.
+    fn advice(&self, words: &str, cause: &str) -> Result<Option<String>> {
+        let report = self.types(&format!("explain {words} --json"))?;
+        let mut findings = report.lines().flat_map(serde_json::from_str::<Value>);
+        let found = findings.find(|row| {
+            row["cause"]
+                .as_str()
+                .is_some_and(|text| text.contains(cause))
+        });
+        Ok(found.and_then(|row| row["next"].as_str().map(str::to_owned)))
+    }
+
+    /// Waits until a finding advises a command that starts with `command`. Returns that command without the program.
+    pub(super) fn advised(&self, words: &str, cause: &str, command: &str) -> Result<String> {
+        wait::eventually(cause, || {
+            let advice = self.advice(words, cause)?.context("no such finding")?;
+            let mut commands = advice
+                .split('`')
+                .filter_map(|text| text.strip_prefix("dohle "));
+            let found = commands.find(|text| text.starts_with(command));
+            found.map(str::to_owned).with_context(|| advice.clone())
+        })
+    }
+
+    pub(super) fn await_end(&self, words: &str, cause: &str) -> Result<()> {
+        wait::eventually(&format!("the end of \"{cause}\""), || {
+            let advice = self.advice(words, cause)?;
+            ensure!(advice.is_none(), "{advice:?}");
+            Ok(())
+        })
     }
 }
 
@@ -278,40 +305,4 @@ fn retention(asker: &Asker) -> Result<()> {
     write_dated(asker, "mixed", &[3, 2, 0])?;
     let cause = "expired records in mixed-0 are retained until their whole segment expires: the record at offset 2";
     asker.hears("retention mixed", cause)
-}
-
-/// A 48 MiB file system is filled first by an unrelated file, and then by a topic.
-fn disk() -> Result<()> {
-    let mount = Mount::new(&paths::unique("explain"))?;
-    let broker = Broker::start(&[
-        &format!("log.dirs={}", mount.0.join("data").display()),
-        "log.dirs.min.free.bytes=1048576",
-        "log.durable.acks=false",
-    ])?;
-    let asker = Asker {
-        address: broker.address.clone(),
-    };
-    asker.hears("disk", "no disk is nearly full")?;
-    let room = || -> Result<usize> {
-        let dirs: Value = serde_json::from_str(&broker.http_get("/brokers")?)?;
-        let free = dirs[0]["disks"][0]["free_bytes"].as_u64();
-        Ok(usize::try_from(free.context("no free bytes")?)? - (5 << 20))
-    };
-    let (other, room) = (mount.0.join("other"), room()?);
-    std::fs::write(&other, vec![1; room])?;
-    asker.hears(
-        "disk",
-        "the disk of…% full…is used by files other than partition logs",
-    )?;
-    std::fs::remove_file(other)?;
-    asker.types("topics create large --partitions 1")?;
-    let line = dated(&"x".repeat(100_000), 5 * DAY_MS)?;
-    asker.types_with("produce large --json", &line.repeat(room / 100_000))?;
-    asker.hears("", "the disk of…% full: the largest topic is large")?;
-    let told = broker.http_get("/explain/disk")?;
-    ensure!(
-        told.contains("dohle configs set topic/large retention.ms=") && told.contains("free about"),
-        "{told}"
-    );
-    Ok(())
 }

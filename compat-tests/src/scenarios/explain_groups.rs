@@ -23,6 +23,7 @@ const CAUSES: &[(&str, Cause)] = &[
     ("unread", unread),
     ("slow", slow),
     ("skewed", skewed),
+    ("crowded", crowded),
     ("paused", paused),
     ("throttled", throttled),
     ("rebalancing", rebalancing),
@@ -83,6 +84,7 @@ impl<'a> Group<'a> {
     fn member(&self, client: &str) -> Result<BaseConsumer> {
         let mut config = self.config(client);
         config.set("max.partition.fetch.bytes", "10000");
+        config.set("topic.metadata.refresh.interval.ms", "2000");
         let member: BaseConsumer = config.set("group.id", self.name).create()?;
         member.subscribe(&[self.name])?;
         Ok(member)
@@ -195,6 +197,46 @@ fn skewed(group: &Group<'_>) -> Result<()> {
     })
 }
 
+/// Three slow members share two partitions.
+fn crowded(group: &Group<'_>) -> Result<()> {
+    group.backlog(1)?;
+    let members = [group.member("1")?, group.member("2")?, group.member("3")?];
+    let producer = group.config("writer").create()?;
+    let step = || {
+        (0..2).try_for_each(|partition| group.write(&producer, partition, 4))?;
+        members.iter().try_for_each(read_one)
+    };
+    meanwhile(step, || {
+        let (asker, cause) = (group.asker, "fewer partitions than members");
+        let command = asker.advised("group crowded", cause, "topics alter")?;
+        asker.types(
+            &command
+                .replace("TOPIC", "crowded")
+                .replace("COUNT", "3 --yes"),
+        )?;
+        wait::soon("every member has a partition", || {
+            let has_one =
+                |member: &BaseConsumer| member.assignment().is_ok_and(|own| own.count() == 1);
+            Ok(members.iter().all(has_one))
+        })?;
+        asker.await_end("group crowded", cause)
+    })?;
+    leave(&members)
+}
+
+/// librdkafka can hang if a consumer is closed with a rebalance event in its queue.
+fn leave(members: &[BaseConsumer]) -> Result<()> {
+    members.iter().for_each(BaseConsumer::unsubscribe);
+    wait::soon("the members have left", || {
+        let mut count = 0;
+        for member in members {
+            member.poll(STEP).transpose()?;
+            count += member.assignment()?.count();
+        }
+        Ok(count == 0)
+    })
+}
+
 fn paused(group: &Group<'_>) -> Result<()> {
     let member = group.assigned("1")?;
     member.pause(&member.assignment()?)?;
@@ -217,9 +259,10 @@ fn throttled(group: &Group<'_>) -> Result<()> {
         || read_one(&member),
         || {
             group.hears("throttled-1 on 127.0.0.1…is throttled by a quota")?;
-            group
-                .asker
-                .hears("client throttled-1", "throttled-1 is throttled by a quota")
+            let (asker, cause) = (group.asker, "throttled-1 is throttled by a quota");
+            let command = asker.advised("client throttled-1", cause, "quotas set")?;
+            asker.types(&format!("{command} --client throttled-1 consume=1GiB"))?;
+            asker.await_end("client throttled-1", cause)
         },
     )
 }

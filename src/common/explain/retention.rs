@@ -27,6 +27,8 @@ pub struct RetentionFacts {
     /// Negative means unlimited.
     pub retention_bytes: i64,
     pub segment_ms: i64,
+    /// `message.timestamp.type` is `LogAppendTime`.
+    pub has_append_time: bool,
     pub now_ms: i64,
     pub partitions: Vec<PartitionFacts>,
     /// The partitions whose offsets could not be read.
@@ -99,10 +101,13 @@ fn missing_timestamps(facts: &RetentionFacts) -> Option<Finding> {
             listed(&names)
         ),
         evidence,
-        format!(
-            "run `dohle configs set topic/{} message.timestamp.type=LogAppendTime` to give new records the broker's time; the existing ones remain until their segment expires",
-            facts.topic
-        ),
+        match facts.has_append_time {
+            true => "no action is needed: new records get the broker's time, and the existing ones remain until their segment expires".to_owned(),
+            false => format!(
+                "run `dohle configs set topic/{} message.timestamp.type=LogAppendTime` to give new records the broker's time; the existing ones remain until their segment expires",
+                facts.topic
+            ),
+        },
     ))
 }
 
@@ -221,6 +226,7 @@ mod tests {
             retention_ms,
             retention_bytes: -1,
             segment_ms: 7 * DAY,
+            has_append_time: false,
             now_ms: NOW,
             unknown: Vec::new(),
             partitions: vec![PartitionFacts {

@@ -68,7 +68,7 @@ impl RunningNode {
                 format!("node {id} is running without the broker role"),
                 "with process.roles=controller, a node serves no partitions",
                 format!(
-                    "add broker to process.roles and restart node {id}. To make it a dedicated controller, first run `dohle drain {id}` while it has both roles, and unregister its broker afterward"
+                    "add broker to process.roles and restart node {id}. To make it a dedicated controller, first run `dohle drain {id}` while it has both roles, restart it as a controller, and run `kafka-cluster unregister --id {id}`"
                 ),
             ),
             Obstacle::Unregistered => (

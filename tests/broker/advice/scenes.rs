@@ -7,11 +7,17 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dohle_base::types::TopicPartition;
+use dohle_base::types::{Offset, TimestampMs, TopicPartition};
 use dohle_client::log_position::before_now;
 use dohle_client::{Client, Member, NewRecord, Producer, ProducerOptions, To};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::messages::streams_group_heartbeat_request::{
+    StreamsGroupHeartbeatRequest, Subtopology, Topology,
+};
 use dohle_protocol::messages::{EndTxnRequest, GroupId, ShareGroupHeartbeatRequest, TopicName};
-use dohle_testkit::messages::text;
+use dohle_protocol::record_batch::BatchBuilder;
+use dohle_testkit::kafka::succeeded;
+use dohle_testkit::messages::{self, text};
 use dohle_testkit::process::run;
 use dohle_testkit::wait::{self, until_some};
 
@@ -25,7 +31,9 @@ pub(crate) const COMPACTED_QUEUE: &str =
 
 pub(crate) struct Scene {
     pub(crate) nodes: Vec<BrokerProcess>,
-    options: String,
+    pub(super) options: String,
+    /// Follows advice that has further steps. It gets the command and the whole advice.
+    pub(super) procedure: Option<fn(&mut Self, &str, &str)>,
     /// The consumer leaves its group when the sender is dropped.
     consumer: Option<(Sender<()>, JoinHandle<()>)>,
     pub(crate) had_consumer: bool,
@@ -61,6 +69,7 @@ impl Scene {
         let mut scene = Self {
             nodes: Vec::new(),
             options: options.trim().to_owned(),
+            procedure: None,
             consumer: None,
             had_consumer: false,
             source: None,
@@ -69,7 +78,7 @@ impl Scene {
         scene
     }
 
-    fn add_node(&mut self) {
+    pub(super) fn add_node(&mut self) {
         let options = format!("node.id={} {}", self.nodes.len() + 1, self.options);
         self.nodes.push(BrokerProcess::start(&options));
     }
@@ -90,7 +99,7 @@ impl Scene {
     }
 
     /// `configs` are separated by spaces.
-    fn create(&self, topic: &str, configs: &str) {
+    pub(super) fn create(&self, topic: &str, configs: &str) {
         let configs = configs
             .split_whitespace()
             .map(|one| format!(" --config {one}"));
@@ -137,12 +146,12 @@ impl Scene {
         self
     }
 
-    /// Stops node 1 cleanly, changes the files in its directory, and starts it with further options.
-    fn restart_after(&mut self, options: &str, change: impl FnOnce(&Path)) {
-        let node = &mut self.nodes[0];
+    /// Stops a node cleanly, changes the files in its directory, and starts it with further options.
+    pub(super) fn restart_after(&mut self, id: usize, options: &str, change: impl FnOnce(&Path)) {
+        let node = &mut self.nodes[id - 1];
         assert!(node.stop());
         change(node.dir.path());
-        node.restart(format!("node.id=1 {} {options}", self.options).trim());
+        node.restart(format!("node.id={id} {} {options}", self.options).trim());
         node.wait_for("/health/ready", " 200 ");
     }
 
@@ -227,10 +236,67 @@ pub(crate) fn future_record() -> Scene {
     scene
 }
 
+/// The trimmed record has the largest timestamp.
 pub(crate) fn blocking_record() -> Scene {
     let scene = single("", "delivery.delay.ms=0");
-    scene.write(b"scheduled", -HOUR_MS / 2);
+    scene.write(b"trimmed", -HOUR_MS + 60_000);
+    scene.write(b"scheduled", -HOUR_MS / 2 - 59_000);
+    scene.run("log trim t --before 1 --yes", "");
     scene.write(b"due", 0);
+    scene
+}
+
+pub(crate) fn without_timestamp() -> Scene {
+    let scene = single("", "");
+    let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
+    batch.append(TimestampMs(-1), None, Some(b"v"), &[]);
+    let request = messages::produce("t", &[0], &batch.build().into());
+    let mut connection = crate::connect(scene.nodes[0].kafka.parse().unwrap());
+    let written = wait::eventually("the record is written", || {
+        succeeded(connection.call(9, &request)?.responses[0].partition_responses[0].error_code)
+    });
+    written.unwrap();
+    scene
+}
+
+/// Sends a heartbeat of the group's only member, which reads `t`.
+fn streams_heartbeat(scene: &Scene) {
+    let subtopology = Subtopology {
+        subtopology_id: text("0"),
+        source_topics: vec![TopicName(text("t"))],
+        ..Subtopology::default()
+    };
+    let heartbeat = StreamsGroupHeartbeatRequest {
+        group_id: GroupId(text("g")),
+        member_id: text("m"),
+        process_id: Some(text("p")),
+        rebalance_timeout_ms: 60_000,
+        topology: Some(Topology {
+            subtopologies: vec![subtopology],
+            ..Topology::default()
+        }),
+        active_tasks: Some(Vec::new()),
+        standby_tasks: Some(Vec::new()),
+        warmup_tasks: Some(Vec::new()),
+        ..StreamsGroupHeartbeatRequest::default()
+    };
+    with_client(&scene.nodes[0].kafka, async |client| {
+        wait::until_ok(wait::SOON, async || {
+            let coordinator = To::Broker(client.coordinator("g").await?);
+            succeeded(client.call(coordinator, &heartbeat).await?.error_code)
+        })
+        .await;
+    });
+}
+
+/// The group's source topic does not exist.
+pub(crate) fn streams_group() -> Scene {
+    let mut scene = Scene::start(1, "");
+    streams_heartbeat(&scene);
+    scene.procedure = Some(|scene, command, _| {
+        super::type_in(scene, command);
+        streams_heartbeat(scene);
+    });
     scene
 }
 
@@ -319,7 +385,7 @@ pub(crate) fn damaged() -> Scene {
     let mut scene = single("", "");
     scene.write(b"damaged", 0);
     scene.write(b"intact", 0);
-    scene.restart_after("", |dir| {
+    scene.restart_after(1, "", |dir| {
         let file = dir.join("data/t-0/00000000000000000000.log");
         let mut bytes = std::fs::read(&file).unwrap();
         bytes[70] ^= 1;
@@ -365,10 +431,10 @@ pub(crate) fn copied_beside_a_bucket() -> Scene {
         "remote.log.storage.system.enable=true remote.log.storage.url=file://{}",
         bucket.display()
     );
-    scene.restart_after(&options, |_| ());
+    scene.restart_after(1, &options, |_| ());
     scene.create("t", "remote.storage.enable=true local.retention.ms=1");
     scene.run("backup now", "");
-    scene.restart_after(&options, |dir| {
+    scene.restart_after(1, &options, |dir| {
         std::fs::rename(dir.join("data"), dir.join("original")).unwrap();
         run(Command::new("cp")
             .args(["-R", "-p", "original", "data"])

@@ -11,7 +11,7 @@ use crate::{Client, ClientError, To, When};
 use dohle_base::config::topic::DELIVERY_DELAY;
 use dohle_base::types::TopicPartition;
 use dohle_explain::Finding;
-use dohle_explain::delivery::{LatestRecord, explain};
+use dohle_explain::delivery::{CLOCK_SKEW_MS, ScheduledRecord, explain};
 
 /// `None` if the topic has no delay, or the user may not describe its configs.
 pub(super) async fn delay_ms(client: &Client, topic: &str) -> Option<i64> {
@@ -21,21 +21,21 @@ pub(super) async fn delay_ms(client: &Client, topic: &str) -> Option<i64> {
     delay.value?.parse().ok().filter(|ms| *ms >= 0)
 }
 
-/// The records that delay later ones in these partitions. Other findings report a leader that does not respond.
+/// The first scheduled record of each of these partitions. Other findings report a leader that does not respond.
 pub fn blocking_records(
     client: &Client,
     partitions: Vec<TopicPartition>,
 ) -> BoxFuture<'_, Vec<Finding>> {
     Box::pin(async move {
-        let latest = soon(latest_records(client, &partitions)).await;
-        Vec::from_iter(latest.unwrap_or_default().iter().filter_map(explain))
+        let scheduled = soon(scheduled_records(client, &partitions)).await;
+        Vec::from_iter(scheduled.unwrap_or_default().iter().map(explain))
     })
 }
 
-async fn latest_records(
+async fn scheduled_records(
     client: &Client,
     partitions: &[TopicPartition],
-) -> Result<Vec<LatestRecord>, ClientError> {
+) -> Result<Vec<ScheduledRecord>, ClientError> {
     let mut delays = BTreeMap::new();
     for topic in BTreeSet::from_iter(partitions.iter().map(|partition| &*partition.topic)) {
         delays.extend(delay_ms(client, topic).await.map(|ms| (topic, ms)));
@@ -46,20 +46,18 @@ async fn latest_records(
         return Ok(Vec::new());
     }
     let leaders = client.leaders_of(delayed.into_iter()).await?;
-    let newest = client.log_offsets(&leaders, When::Newest).await?;
-    let mut ends = client.log_ends(&leaders).await?;
-    let mut visible_ends = client.offsets(&leaders, When::End, false).await?;
-    let latest = newest.into_iter().filter_map(|(partition, found)| {
-        // The lookup also finds a record that has been deleted from the first segment.
-        let visible_end = visible_ends.remove(&partition)?.ok()?.offset;
-        let found = found.ok().filter(|found| found.offset >= visible_end)?;
-        Some(LatestRecord {
+    let now = before_now(0);
+    let first = client
+        .log_offsets(&leaders, When::Time(now + CLOCK_SKEW_MS))
+        .await?;
+    let scheduled = first.into_iter().filter_map(|(partition, found)| {
+        let found = found.ok().filter(|found| found.timestamp > now)?;
+        Some(ScheduledRecord {
             offset: found.offset,
-            ahead_ms: found.timestamp.saturating_sub(before_now(0)),
+            ahead_ms: found.timestamp - now,
             delay_ms: *delays.get(&*partition.topic)?,
-            log_end: ends.remove(&partition)?.ok()?.offset,
             partition,
         })
     });
-    Ok(latest.collect())
+    Ok(scheduled.collect())
 }

@@ -91,6 +91,8 @@ pub fn retention<'a>(
             retention_ms,
             retention_bytes: number(&configs, "retention.bytes", -1),
             segment_ms: number(&configs, "segment.ms", WEEK_MS),
+            has_append_time: (configs.get("message.timestamp.type"))
+                .is_some_and(|kind| kind == "LogAppendTime"),
             now_ms,
             partitions,
             unknown: unknown.into_keys().collect(),

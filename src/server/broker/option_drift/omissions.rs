@@ -158,7 +158,7 @@ fn of_options(id: NodeId, omitted: &Setup, all: &BTreeMap<NodeId, NodeOptions>) 
     let names = Vec::from_iter(evidence.keys().map(|name| (*name).clone()));
     let drain = match names.iter().any(|name| name == ROLES) {
         true => format!(
-            ". If it was a dedicated controller, first run `dohle drain {id}` if it has replicas, and unregister its broker afterward"
+            ". If it was a dedicated controller, first run `dohle drain {id}` if it has replicas, and `kafka-cluster unregister --id {id}` after the restart"
         ),
         false => String::new(),
     };
