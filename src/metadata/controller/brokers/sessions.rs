@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use uuid::Uuid;
 
 use crate::command::{ChangeBroker, Command};
+use crate::configs::static_options::is_dedicated_controller;
 use crate::image::{BrokerRegistration, MetadataImage};
 use dohle_base::small_map::SmallMap;
 use dohle_base::state_machine::Tick;
@@ -135,14 +136,21 @@ impl Sessions {
     }
 
     /// Whether a broker is alive, or `None` if that is not known yet.
-    fn is_alive(&self, broker: &BrokerRegistration, now: Tick) -> Option<bool> {
+    fn is_alive(
+        &self,
+        image: &MetadataImage,
+        broker: &BrokerRegistration,
+        now: Tick,
+    ) -> Option<bool> {
         let grace_deadline = self.grace_deadline(broker.id)?;
         match self.liveness.get(&broker.id) {
             Some(Liveness::Alive(incarnation)) if *incarnation == broker.incarnation => {
                 Some(now < grace_deadline || self.heard_from.contains(&broker.id))
             }
-            // Another process of this broker is connected. Its registration will end the previous session, so there is nothing to decide here.
-            Some(Liveness::Alive(_)) => None,
+            // Another process of this node is connected. Its registration will end the previous session, unless it never registers.
+            Some(Liveness::Alive(other)) => (!broker.fenced
+                && is_dedicated_controller(image, broker.id, *other))
+            .then_some(false),
             Some(Liveness::Gone(since) | Liveness::Lost(since)) => (now >= *since).then_some(false),
             None => (now >= grace_deadline).then_some(false),
         }
@@ -157,7 +165,7 @@ impl Sessions {
     /// The commands that fence dead brokers and unfence live ones. Empty unless this node is the active controller.
     pub fn due(&self, image: &MetadataImage, now: Tick) -> Vec<Command> {
         let known = image.brokers().filter_map(|broker| {
-            let lives = self.is_alive(broker, now)?;
+            let lives = self.is_alive(image, broker, now)?;
             (lives == broker.fenced).then_some((broker, lives))
         });
         let (back, mut gone): (Vec<_>, Vec<_>) = known.partition(|(_, lives)| *lives);
