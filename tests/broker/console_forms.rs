@@ -200,10 +200,13 @@ async fn perform([broker, other]: [&Broker; 2], step: &Value) {
             again.page
         );
         let elsewhere = Tab::load(other, applied.request.clone()).await;
-        // The action may have removed its own subject.
-        let is_claimed = elsewhere.page.contains("already submitted to broker 3");
+        // Other actions may already fail their own checks, because their subject exists, is gone or has changed.
+        let is_rejected = match action {
+            "copy-records" => elsewhere.page.contains("already submitted to broker 3"),
+            _ => [400, 404, 409].contains(&elsewhere.status),
+        };
         assert!(
-            elsewhere.status == 404 || elsewhere.status == 409 && is_claimed,
+            is_rejected,
             "another broker has applied {action} again: {}",
             elsewhere.page
         );

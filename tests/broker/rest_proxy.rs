@@ -344,3 +344,14 @@ async fn records_with_schemas_are_read_as_they_were_written() {
         assert_eq!(proxy.read(&instance, 3).await, expected);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fluent_bit_gets_a_response_that_fits_its_buffer() {
+    let (_broker, mut proxy) = start(&[], &[]).await;
+    proxy.head = "User-Agent: Fluent-Bit\r\n".to_owned();
+    let records = json!({"records": vec![json!({"value": "line", "partition": 0}); 500]});
+    let response = proxy.ok("POST /topics/t", records).await;
+    assert_eq!(response["offsets"], json!([]));
+    let offsets = proxy.get("/topics/t/partitions/0/offsets").await;
+    assert_eq!(offsets["end_offset"], 500);
+}

@@ -135,7 +135,7 @@ async fn previews_describe_the_cluster() {
         .await
         .expect(200, ">5B<");
     run("topics create table --config cleanup.policy=compact");
-    run("topics create tiny --config max.message.bytes=4");
+    run("topics create tiny --config max.message.bytes=70");
     for (target, cause) in [("table", "has no key"), ("tiny", "is larger than")] {
         let preview = open(&format!("copy-records?name=t&target={target}&preview=true")).await;
         preview.expect(200, &format!("offset 0 of partition 0 {cause}"));

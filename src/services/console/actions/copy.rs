@@ -14,12 +14,12 @@ use super::forms::Form;
 use super::{audit, topics};
 use crate::admission::quota;
 use crate::records::cursor::Cursor;
-use crate::records::key_check;
 use crate::records::produce::require_writable;
 use crate::records::record::StoredRecord;
 use crate::records::record_query::{RecordQuery, time_of};
 use crate::records::record_source::RecordSource;
 use crate::records::scan::{Scan, ScannedPage};
+use crate::records::{key_check, writer};
 use dohle_base::config::{TopicConfig, topic};
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics;
@@ -242,7 +242,7 @@ impl Plan {
                 "has no key, which the compacted topic {target} requires. Exclude it with the range or the filter"
             )
         } else if usize::try_from(config.max_message_bytes)
-            .is_ok_and(|max| content_bytes(record) > max)
+            .is_ok_and(|max| writer::is_too_large(content_bytes(record), max))
         {
             format!(
                 "is larger than max.message.bytes of topic {target}. Raise that option, or exclude the record"

@@ -167,6 +167,12 @@ pub(crate) fn payload_bytes(record: &OwnedRecord) -> usize {
     length(&record.key) + length(&record.value) + headers.sum::<usize>()
 }
 
+/// Whether a record with this payload may exceed `max.message.bytes`, which includes the headers of the record and of its batch.
+pub(crate) fn is_too_large(payload_bytes: usize, max_bytes: usize) -> bool {
+    const MAX_OVERHEAD_BYTES: usize = 82;
+    payload_bytes + MAX_OVERHEAD_BYTES > max_bytes
+}
+
 async fn write_shared(
     state: &ConsoleState,
     topic: Arc<TopicImage>,

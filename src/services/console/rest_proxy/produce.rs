@@ -2,9 +2,11 @@
 //!
 //! Confluent's proxy reports a failed record with status 200, which clients such as Fluent Bit take for success. Here, 200 means that all
 //! records were written.
+//!
+//! Fluent Bit reads 4 KiB of a response, and repeats the request if there is more. It also prints no error message.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::http::header;
@@ -27,6 +29,7 @@ use crate::records::{memory, webhook, writer};
 use dohle_base::internal_topics;
 use dohle_base::memory::{Purpose, budget};
 use dohle_client::record_json::OwnedRecord;
+use dohle_host::log_limit::LogLimit;
 use dohle_host::task::spawn_blocking;
 use dohle_net::http_audit;
 use dohle_pages::response::PageError;
@@ -38,8 +41,6 @@ use dohle_security::{Operation, ResourceType};
 
 /// Limits the body, and also the encoded records, which a schema's defaults can make larger than the body.
 const MAX_BYTES: usize = 16 << 20;
-/// The headers of a batch and of its only record, which `max.message.bytes` includes.
-const MAX_OVERHEAD_BYTES: usize = 82;
 const NEW_TOPIC_TIMEOUT: Duration = Duration::from_secs(30);
 const NEW_TOPIC_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -71,8 +72,15 @@ struct Encoder {
 }
 
 pub(super) async fn produce(call: &Call, body: Body) -> Result<Response, ProxyError> {
+    static LINES: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
     let mut has_changed = false;
     let served = write(call, body, &mut has_changed).await;
+    if let Err(error) = &served
+        && is_fluent_bit(call)
+        && let Some(unlogged) = LINES.admit(Instant::now())
+    {
+        dohle_base::warn!(topic = ?call.segment("topic"), error = ?error.message, unlogged, "rejected records from Fluent Bit");
+    }
     // The audit log records a write as an access to the topic. Only a new topic or schema is a change.
     if !has_changed {
         http_audit::declare_no_change();
@@ -129,7 +137,15 @@ async fn write(call: &Call, body: Body, has_changed: &mut bool) -> Result<Respon
         metadata::find_partition(&topic, partition)?;
     }
     let (positions, failure) = writer::write_each(viewer, &topic, records).await;
-    Ok(respond(&positions, ids, failure.map(ProxyError::from)))
+    let failure = failure.map(ProxyError::from);
+    match is_fluent_bit(call) {
+        true => failure.map_or_else(|| Ok(respond(&[], ids, None)), Err),
+        false => Ok(respond(&positions, ids, failure)),
+    }
+}
+
+fn is_fluent_bit(call: &Call) -> bool {
+    call.header(header::USER_AGENT) == "Fluent-Bit"
 }
 
 async fn blocking<T: Send + 'static>(
@@ -191,7 +207,7 @@ fn encode_all(
         };
         let bytes = writer::payload_bytes(&encoded);
         total_bytes += bytes;
-        if bytes + MAX_OVERHEAD_BYTES > max_record_bytes {
+        if writer::is_too_large(bytes, max_record_bytes) {
             let message = format!(
                 "the record is larger than the topic's max.message.bytes of {max_record_bytes}"
             );
