@@ -1,5 +1,7 @@
 //! Tests `delivery.delay.ms` through Kafka's protocol, on a cluster that loses its leader.
 
+use std::process::Command;
+
 use dohle::Embedded;
 use dohle_base::types::{Offset, PartitionId, TimestampMs};
 use dohle_host::wall_clock;
@@ -7,7 +9,8 @@ use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
 use dohle_testkit::kafka::{Connection, succeeded};
 use dohle_testkit::messages::{self, topic_name};
-use dohle_testkit::wait::eventually;
+use dohle_testkit::process::Process;
+use dohle_testkit::wait::{SOON, eventually};
 use kafka_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
 };
@@ -16,6 +19,7 @@ use kafka_protocol::messages::{DeleteRecordsRequest, ListOffsetsRequest};
 
 use crate::advice::scenes::{self, Scene};
 use crate::http_rights::ask;
+use crate::process::BINARY;
 
 const TOPIC: &str = "retries";
 const HOUR_MS: i64 = 3_600_000;
@@ -43,8 +47,11 @@ fn write(connection: &mut Connection, due: i64) {
     let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
     batch.append(TimestampMs(due - HOUR_MS), None, Some(b"retry"), &[]);
     let request = messages::produce(TOPIC, &[0], &batch.build().into());
-    let response = connection.call(9, &request).unwrap();
-    assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+    // The leader may not have opened the new partition yet.
+    eventually("the write", || {
+        succeeded(connection.call(9, &request)?.responses[0].partition_responses[0].error_code)
+    })
+    .unwrap();
 }
 
 /// Waits until the broker reports this high watermark and last stable offset. Returns whether it has a record at `offset`.
@@ -178,7 +185,7 @@ async fn pending_records_are_counted_and_survive_a_deletion_up_to_the_high_water
 fn commands_account_for_pending_records() {
     let broker = crate::process::BrokerProcess::start("offsets.topic.num.partitions=1");
     let run = |line: &str| {
-        let mut command = std::process::Command::new(crate::process::BINARY);
+        let mut command = Command::new(BINARY);
         let arguments = line.split(' ').chain(["-b", broker.kafka.as_str()]);
         dohle_testkit::process::run(command.args(arguments))
     };
@@ -211,6 +218,14 @@ fn the_delay_is_not_removed_while_it_protects_records() {
         configs,
     );
     scene.run("produce t pending", "");
+    for change in [
+        "set topic/t delivery.delay.ms=-1 retention.ms=1ms",
+        "set topic/t retention.bytes=1B",
+        "set broker log.retention.ms=1ms",
+    ] {
+        let error = scene.try_run(&format!("configs {change}")).unwrap_err();
+        assert!(error.to_string().contains("--yes"), "{error}");
+    }
     scene.run("configs set broker log.retention.ms=1ms --yes", "");
     scene.run("configs describe broker/1", "log.retention.ms");
     let release = "configs set topic/t delivery.delay.ms=-1";
@@ -247,18 +262,20 @@ fn a_reverse_link_waits_for_pending_records_and_counts_them_on_the_source() {
     set_delay(&scene, "1h");
     scene.nodes[1].wait_for("/topics/t", r#""pending":2"#);
     scene.write(b"pending", 0);
-    std::thread::scope(|scope| {
-        let (address, status) = (&scene.nodes[0].kafka, "link status old");
-        let finish = scope.spawn(move || {
-            let mut command = std::process::Command::new(crate::process::BINARY);
-            dohle_testkit::process::run(
-                command.args(["link", "reverse", "old", "--finish", "-b", address]),
-            )
-        });
-        scene.run(status, "not yet due");
-        set_delay(&scene, "-1");
-        finish.join().unwrap().unwrap();
-    });
+    let mut command = Command::new(BINARY);
+    command.args([
+        "link",
+        "reverse",
+        "old",
+        "--finish",
+        "-b",
+        &scene.nodes[0].kafka,
+    ]);
+    let mut finish =
+        Process::start(&mut command, &scene.nodes[0].dir.path().join("finish")).unwrap();
+    scene.run("link status", "not yet due");
+    set_delay(&scene, "-1");
+    assert!(finish.wait_for_exit(SOON).unwrap().success());
     set_delay(&source, "-1");
     source.run("consume t --raw", "copied\ncopied\npending\n");
 }

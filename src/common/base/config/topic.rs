@@ -52,24 +52,38 @@ pub fn validate_beside(
     check_combinations(&resolve(broker, overrides))
 }
 
+/// The `retention.ms` that the topic needs, if it has less. Retention counts from the timestamp too, so twice the longest wait leaves
+/// consumers half of that time, even if the record before theirs is trimmed, or the delay is removed.
+fn needed_retention(config: &TopicConfig) -> Option<i64> {
+    let schedule_ms = match config.message_timestamp_type {
+        TimestampType::CreateTime => config.message_timestamp_after_max_ms,
+        TimestampType::LogAppendTime => 0,
+    };
+    let wait_ms = config.delivery_delay()?.saturating_add(schedule_ms);
+    let needed_ms = wait_ms.saturating_mul(2);
+    (config.cleanup_policy.delete && (0..needed_ms).contains(&config.retention_ms))
+        .then_some(needed_ms)
+}
+
 fn check_delivery_delay(config: &TopicConfig) -> Result<(), InvalidConfig> {
-    let (retention_ms, needed_ms) = (config.retention_ms, config.retention_with_delay());
-    if !config.cleanup_policy.delete || retention_ms == needed_ms {
+    let Some(needed_ms) = needed_retention(config) else {
         return Ok(());
-    }
-    let (schedule, remedy) = match config.message_timestamp_type {
-        TimestampType::CreateTime => (
-            " plus message.timestamp.after.max.ms",
-            "lower one of those, or set message.timestamp.type=LogAppendTime",
+    };
+    let delay = format!("{DELIVERY_DELAY} ({})", config.delivery_delay_ms);
+    let wait = match config.message_timestamp_type {
+        TimestampType::CreateTime => format!(
+            "the sum of {delay} and message.timestamp.after.max.ms ({})",
+            config.message_timestamp_after_max_ms
         ),
-        TimestampType::LogAppendTime => ("", "or lower the delay"),
+        TimestampType::LogAppendTime => delay,
     };
     Err(InvalidConfig::Other(format!(
-        "retention.ms ({retention_ms}) must be at least {needed_ms}, or records would expire soon after they are due: they can be pending for half of that time, which is {DELIVERY_DELAY}{schedule}. Raise retention.ms, {remedy}"
+        "retention.ms ({}) must be at least twice {wait}, or records could expire as soon as they are due. Set retention.ms to {needed_ms} or more, or shorten that wait",
+        config.retention_ms
     )))
 }
 
-/// A topic that has inherited too short a retention keeps its records only because of its delay. Only a change of `retention.ms` may shorten that time.
+/// A topic can inherit too short a retention. Its pending records then remain only because of the delay, so a shorter delay needs a new retention.
 pub fn validate_delay_change(
     broker: &BrokerConfig,
     before: &ConfigOverrides,
@@ -79,14 +93,16 @@ pub fn validate_delay_change(
         return Ok(());
     }
     let (old, new) = (resolve(broker, before), resolve(broker, after));
-    let (retention_ms, needed_ms) = (old.retention_ms, old.retention_with_delay());
-    let deletes = old.cleanup_policy.delete && new.cleanup_policy.delete;
-    if deletes && new.retention_ms == retention_ms && new.retention_with_delay() < needed_ms {
-        return Err(InvalidConfig::Other(format!(
-            "this change would delete pending records that are older than the inherited retention.ms ({retention_ms}). Also set retention.ms={needed_ms}, and remove it when consumers have read them"
-        )));
+    let is_exposed = new.delivery_delay_ms < old.delivery_delay_ms
+        && new.retention_ms == old.retention_ms
+        && new.cleanup_policy.delete;
+    match needed_retention(&old).filter(|_| is_exposed) {
+        Some(needed_ms) => Err(InvalidConfig::Other(format!(
+            "a shorter delay would let pending records expire, because the topic inherits retention.ms={}. Also set retention.ms={needed_ms}, and remove it when consumers have read them",
+            old.retention_ms
+        ))),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// The checks of Kafka's `LogConfig` that involve several options.
@@ -149,18 +165,11 @@ impl TopicConfig {
         Some(self.delivery_delay_ms).filter(|ms| *ms >= 0)
     }
 
-    /// `retention.ms`, raised to twice the longest time for which a record can be pending. Retention counts from the timestamp too, so
-    /// consumers have the other half. A record also waits behind one that its producer has scheduled.
+    /// `retention.ms`, raised so that consumers have at least as long as the delay to read a record.
     pub fn retention_with_delay(&self) -> i64 {
-        let schedule_ms = match self.message_timestamp_type {
-            TimestampType::CreateTime => self.message_timestamp_after_max_ms,
-            TimestampType::LogAppendTime => 0,
-        };
-        match self.delivery_delay().filter(|_| self.retention_ms >= 0) {
-            Some(delay_ms) => {
-                (delay_ms.saturating_add(schedule_ms).saturating_mul(2)).max(self.retention_ms)
-            }
-            None => self.retention_ms,
+        match self.retention_ms {
+            unlimited @ ..0 => unlimited,
+            ms => ms.max(self.delivery_delay_ms.saturating_mul(2)),
         }
     }
 
@@ -226,10 +235,8 @@ mod tests {
         for (after, is_valid) in [
             ("", false),
             ("delivery.delay.ms=-1", false),
-            (
-                "delivery.delay.ms=60000 message.timestamp.type=LogAppendTime",
-                false,
-            ),
+            ("delivery.delay.ms=1", false),
+            ("delivery.delay.ms=60001", true),
             ("retention.ms=7320000", true),
             ("cleanup.policy=compact", true),
         ] {

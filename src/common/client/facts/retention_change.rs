@@ -259,7 +259,7 @@ async fn with_counts(
         leaders.extend(topics.get(&expiry.topic).cloned().unwrap_or_default());
     }
     let starts = client.offsets(&leaders, When::Start, false).await?;
-    let ends = client.offsets(&leaders, When::End, false).await?;
+    let ends = client.log_ends(&leaders).await?;
     let deletions = expiries.into_iter().filter_map(|expiry| {
         let counts = topics.get(&expiry.topic)?.keys().map(|partition| {
             let [start, end] =

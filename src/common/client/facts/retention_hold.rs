@@ -268,9 +268,10 @@ pub(super) async fn by_time(
     let (mut counts, mut expired) = (BTreeMap::new(), BTreeMap::new());
     for (limit, leaders) in by_limit {
         let starts = client.offsets(&leaders, When::Start, false).await?;
-        let ends = client.offsets(&leaders, When::End, false).await?;
+        // Pending records expire too, once they are released.
+        let ends = client.log_ends(&leaders).await?;
         let cutoff = When::Time(now.saturating_sub(limit).max(0));
-        let kept = client.offsets(&leaders, cutoff, false).await?;
+        let kept = client.log_offsets(&leaders, cutoff).await?;
         counts.extend(leaders.into_iter().filter_map(|(partition, leader)| {
             let [start, end, kept] = [&starts, &ends, &kept]
                 .map(|found| Some(found.get(&partition)?.as_ref().ok()?.offset));

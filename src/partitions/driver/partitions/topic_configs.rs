@@ -89,7 +89,6 @@ mod tests {
             let records = [
                 Record::topic_config("t", "retention.ms", retention),
                 Record::topic_config("t", topic::DELIVERY_DELAY, delay),
-                Record::topic_config("t", "message.timestamp.type", "LogAppendTime"),
             ];
             commit(&mut image, &records);
             let config = TopicConfigs::new(&image, &BrokerConfig::default()).of("t");
