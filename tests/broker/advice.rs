@@ -66,7 +66,7 @@ cases! {
     creating_a_dead_letter_topic: scenes::dead_letters("dlq.g", None), "common/explain/dead_letters.rs", "dohle topics create", "explain group g", "does not exist", "";
     enabling_a_dead_letter_topic: scenes::dead_letters("dlq.g", Some("")), "common/explain/dead_letters.rs", "dohle configs set", "explain group g", "is not enabled", "";
     keeping_dead_letters: scenes::dead_letters("dlq.g", Some(scenes::COMPACTED_QUEUE)), "common/explain/dead_letters.rs", "dohle configs set", "explain group g", "is compacted", "--yes";
-    releasing_a_scheduled_record: scenes::blocking_record(), "common/explain/delivery.rs", "dohle configs set", "explain t", "offset 1 of t-0 is not due for 30 min", "";
+    releasing_a_scheduled_record: scenes::blocking_record(), "common/explain/delivery.rs", "dohle configs set", "explain t", "offset 1 of t-0 is not due for at least 30 min", "";
     skipping_damaged_records: scenes::damaged(), "common/explain/damage.rs", "dohle log skip", "explain t", "no replica has a good copy", "--yes";
     promoting_a_stopped_mirror: scenes::recreated_source(), "services/links/service/findings.rs", "dohle link promote", "explain t", "has stopped mirroring", "";
     deleting_a_diverged_link: scenes::late_source_write(), "services/links/service/forgotten_producers.rs", "dohle link delete", "explain t", "lacks records", "";
@@ -79,7 +79,7 @@ cases! {
     finishing_the_upgrade: backups::unfinished_upgrade(), "services/tiered/service/backup_report.rs", "dohle upgrade finish", "backup status", "the upgrade is not finished", "--yes";
     stamping_new_records: scenes::without_timestamp(), "common/explain/retention.rs", "dohle configs set", "explain retention t", "have no timestamp", "";
     creating_a_source_topic: scenes::streams_group(), "common/explain/group.rs", "dohle topics create", "explain group g", "source topics are missing", "";
-    forcing_an_unconfirmed_leader: procedures::unconfirmed_leader(), "common/explain/slow_replicas.rs", "dohle elect unclean", "explain", "is the unconfirmed leader", "--topic t --partition 0 --yes";
+    forcing_an_unconfirmed_leader: procedures::unconfirmed_leader(), "common/explain/slow_replicas.rs", "dohle elect unclean", "explain broker 1", "is the unconfirmed leader", "--topic t --partition 0 --yes";
     dedicating_a_controller: procedures::without_broker_role(), "common/explain/running.rs", "dohle drain", "explain", "without the broker role", "";
     restoring_a_controller: procedures::without_roles(), "server/broker/option_drift/omissions.rs", "dohle drain", "explain", "has started without process.roles", "";
     adopting_after_a_rollback: procedures::unknown_stray(), "common/explain/storage.rs", "dohle log adopt", "explain", "was probably rolled back", "--yes";

@@ -55,7 +55,7 @@ impl Scene {
         let mount = Mount::new(&paths::unique("explain"))?;
         let options = format!(
             "ensemble.voters=1@127.0.0.1:{} log.dirs.min.free.bytes=1048576 log.durable.acks=false log.retention.check.interval.ms=200 \
-             auto.rebalance.enable=false auto.rebalance.disk.percent=100",
+             log.segment.delete.delay.ms=200 auto.rebalance.enable=false auto.rebalance.disk.percent=100",
             free_port()?
         );
         let options = Vec::from_iter(options.split(' ').map(str::to_owned));

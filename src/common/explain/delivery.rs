@@ -22,14 +22,14 @@ pub fn explain(record: &ScheduledRecord) -> Finding {
     let due = span(record.ahead_ms.saturating_add(record.delay_ms));
     let finding = Finding::new(
         format!(
-            "the record at offset {offset} of {partition} is not due for {due}, and consumers cannot read past it"
+            "the record at offset {offset} of {partition} is not due for at least {due}, and consumers cannot read past it"
         ),
         vec![format!(
             "its timestamp is {} in the future",
             span(record.ahead_ms)
         )],
         format!(
-            "if that time is a mistake, check the producer's clock. `dohle configs set topic/{} delivery.delay.ms=-1` releases all pending records of the topic. Set the delay again when consumers have read them",
+            "if that time is a mistake, check the producer's clock. `dohle configs set topic/{} delivery.delay.ms=-1` releases all pending records of the topic. With a new delay, this record blocks again until it is due or deleted",
             partition.topic
         ),
     );

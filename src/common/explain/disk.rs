@@ -166,7 +166,7 @@ fn filled(
                 bytes(others)
             ),
             format!(
-                "on broker {broker}, check which other files are on the disk that holds {path}"
+                "on broker {broker}, check which other files are on the disk that holds {path}. The files of deleted or moved partitions remain for file.delete.delay.ms, by default a minute"
             ),
         ),
     };

@@ -2,11 +2,14 @@
 
 use std::process::Command;
 
+use dohle_testkit::messages;
 use dohle_testkit::process::run;
 
 use super::scenes::Scene;
 use super::type_in;
 use crate::process::BrokerProcess;
+
+const KEY: &str = "5b1f0c7e9a3d48626fd0e4a7c1b95328e07a6d3cf8419b25a6c3e0d7f2841b9e";
 
 /// A scene without nodes. The bucket is in the directory of the returned node.
 fn beside_a_bucket(options: &str) -> (Scene, BrokerProcess) {
@@ -45,7 +48,7 @@ pub(super) fn added_topic() -> Scene {
 }
 
 pub(super) fn different_keys() -> Scene {
-    let key = |digit: &str| format!("remote.log.backup.key={}", digit.repeat(64));
+    let key = |digit: &str| format!("remote.log.backup.key={digit}{}", &KEY[1..]);
     let user = "scram.first.users=SCRAM-SHA-256=[name=alice,password=secret]";
     let mut scene = single(&format!("{user} {}", key("1")));
     scene.add_node();
@@ -74,8 +77,9 @@ pub(super) fn unfinished_upgrade() -> Scene {
 
 /// The only copy of offset 0 has been deleted from the bucket.
 pub(super) fn lost_segment() -> Scene {
-    let mut scene =
-        single("log.retention.check.interval.ms=100 remote.log.manager.task.interval.ms=50");
+    let mut scene = single(
+        "remote.log.storage.system.enable=true log.retention.check.interval.ms=100 remote.log.manager.task.interval.ms=50",
+    );
     scene.create("t", "remote.storage.enable=true local.retention.ms=1");
     scene.write(b"lost-record", 0);
     scene.run("topics describe t --json", "\"local_start\":1");
@@ -89,7 +93,13 @@ pub(super) fn lost_segment() -> Scene {
             .for_each(|file| std::fs::remove_file(file).unwrap());
     });
     scene.write(b"intact", 0);
-    assert!(scene.try_run("consume t --timeout 2s").is_err());
+    // Only a read finds the loss.
+    let mut connection = crate::connect(scene.nodes[0].kafka.parse().unwrap());
+    let request = messages::fetch("t", &[0], 0, 1 << 20)
+        .with_min_bytes(1)
+        .with_max_wait_ms(5000);
+    let response = connection.call(12, &request).unwrap();
+    assert_ne!(response.responses[0].partitions[0].error_code, 0);
     scene.procedure = Some(|scene, command, _| {
         type_in(scene, command);
         assert_eq!(scene.run("consume t --raw", ""), "intact\n");

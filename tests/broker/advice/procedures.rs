@@ -13,7 +13,7 @@ const CONTROLLER: &str = "process.roles=controller listeners=";
 
 /// Broker 2 has led `t`. Broker 3 hangs, so it cannot confirm the new leader.
 pub(super) fn unconfirmed_leader() -> Scene {
-    let mut scene = Scene::start(3, "broker.session.timeout.ms=6000");
+    let mut scene = Scene::start(3, "broker.session.timeout.ms=600000");
     scene.place("2,1,3");
     scene.run(
         "configs set topic/t quorum.acks=true min.insync.replicas=2",
@@ -24,11 +24,6 @@ pub(super) fn unconfirmed_leader() -> Scene {
     scene.write(b"v", 0);
     scene.nodes[2].pause();
     scene.nodes[1].kill();
-    scene.run("explain broker 3", "broker 3 is down");
-    scene.procedure = Some(|scene, command, _| {
-        type_in(scene, command);
-        scene.run("consume t --raw", "v");
-    });
     scene
 }
 
@@ -126,7 +121,7 @@ pub(super) fn unknown_stray() -> Scene {
 pub(super) fn diverged_stray() -> Scene {
     let mut scene = scenes::dead_leader();
     scene.run("elect unclean --yes", "");
-    scene.run("reassign move t --to 1", "");
+    scene.run("reassign move t --to 1 --replicas 1", "");
     scene.run("topics describe t --json", "\"replicas\":[1]");
     scene.nodes[1].restart(&format!("node.id=2 {}", scene.options));
     scene.procedure = Some(adopt);

@@ -246,16 +246,29 @@ pub(crate) fn blocking_record() -> Scene {
     scene
 }
 
-pub(crate) fn without_timestamp() -> Scene {
-    let scene = single("", "");
+/// Returns the time that the broker has given the record, or -1.
+fn write_without_timestamp(scene: &Scene) -> i64 {
     let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
     batch.append(TimestampMs(-1), None, Some(b"v"), &[]);
     let request = messages::produce("t", &[0], &batch.build().into());
     let mut connection = crate::connect(scene.nodes[0].kafka.parse().unwrap());
     let written = wait::eventually("the record is written", || {
-        succeeded(connection.call(9, &request)?.responses[0].partition_responses[0].error_code)
+        let written = connection.call(9, &request)?.responses[0].partition_responses[0].clone();
+        succeeded(written.error_code).map(|()| written.log_append_time_ms)
     });
-    written.unwrap();
+    written.unwrap()
+}
+
+pub(crate) fn without_timestamp() -> Scene {
+    let mut scene = single("", "");
+    assert_eq!(write_without_timestamp(&scene), -1);
+    scene.procedure = Some(|scene, command, _| {
+        super::type_in(scene, command);
+        wait::soon("a new record gets a time", || {
+            Ok(write_without_timestamp(scene) > 0)
+        })
+        .unwrap();
+    });
     scene
 }
 

@@ -25,6 +25,13 @@ fn is_of_lost_topic(image: &MetadataImage, stray: &Stray) -> bool {
         .is_some_and(|id| !used_ids::is_used(image, id))
 }
 
+/// This state lasts until a second replica joins the ISR, which never happens in a partition with one replica.
+fn follows_unclean_election(image: &MetadataImage, stray: &Stray) -> bool {
+    let topic = stray.topic_id.and_then(|id| image.topic_by_id(id));
+    let state = topic.and_then(|topic| topic.partition(stray.name.partition));
+    state.is_some_and(|state| state.recovering)
+}
+
 /// Whether a stray shows that the cluster has lost committed metadata. Leader epochs may then have been used twice, so they cannot prove any stray
 /// redundant.
 pub fn shows_rollback(logs: &LogManager, image: &MetadataImage) -> bool {
@@ -43,7 +50,9 @@ pub fn report(replicas: &Replicas, is_visible: &dyn Fn(&str) -> bool) -> Report 
     let reason_of = |stray: &Stray| match review_stray(&image, stray) {
         None => StrayReason::MayHaveLostRecords,
         Some(Review::UnknownPartition) => StrayReason::UnknownPartition,
-        Some(_) if keeps_all => StrayReason::MayHaveLostRecords,
+        Some(_) if keeps_all || follows_unclean_election(&image, stray) => {
+            StrayReason::MayHaveLostRecords
+        }
         Some(Review::Wait | Review::Compare(..)) => StrayReason::AwaitsReplicas,
     };
     for store in replicas.partitions.logs().stores() {

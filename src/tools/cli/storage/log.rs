@@ -334,13 +334,13 @@ fn confirm_trim(
         return Ok(true);
     }
     rows.print(output);
-    let records = match before {
-        Moment::Time(ms) => format!(
-            "up to {all_deleted} records from before {}",
-            Zone::local().show(ms)
-        ),
-        _ => format!("up to {all_deleted} records"),
+    let mut records = match all_deleted {
+        1 => "up to 1 record".to_owned(),
+        count => format!("up to {count} records"),
     };
+    if let Moment::Time(ms) = before {
+        records += &format!(" from before {}", Zone::local().show(ms));
+    }
     match consent {
         Consent::Given => Ok(true),
         Consent::DryRun => {
