@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 
 use super::{Test, explain_disks, explain_stages};
 use crate::binary;
-use crate::broker::Broker;
 use crate::ensemble::{Cluster, Nodes as _};
 
 pub fn listed() -> Vec<Test> {
