@@ -577,6 +577,8 @@ fn an_unused_option_is_documented_as_unused() {
         .filter(|(spec, _)| !matches!(spec.name, "schema.registry.listen" | "rest.proxy.listen"))
         // The controller reads the cluster's values of the grace periods by name.
         .filter(|(spec, _)| !spec.name.ends_with(".grace.ms"))
+        // Partitions read it through `TopicConfig::delivery_delay`.
+        .filter(|(spec, _)| spec.name != "delivery.delay.ms")
         // Its whole effect is that validation permits a change.
         .filter(|(spec, _)| spec.name != "remote.log.delete.on.disable")
         .filter(|(spec, is_read)| *is_read == spec.doc.to_lowercase().contains("without effect"))

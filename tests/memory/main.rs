@@ -34,6 +34,8 @@ fn totals() -> [isize; 2] {
 
 /// `workload` creates one object for each number.
 fn check(count: usize, name_bytes: usize, workload: fn(&Fixture, Range<usize>)) {
+    // A task of the killed node can panic, and resolving its backtrace would allocate 50 MB.
+    std::panic::set_hook(Box::new(|panic| eprintln!("{panic}")));
     let mut fixture = Fixture::start(&[]);
     fixture.name_bytes = name_bytes;
     // The first objects create internal topics, threads and buffers.
