@@ -187,7 +187,7 @@ class Operations:
         self.compare(topic, ["kafka_value"])
         query = topic.wait()["query"]
         assert "INSTALL" not in query and broker.url in query, query
-        assert self.duckdb.connection.execute(query).arrow().read_all().num_rows == 4, query
+        assert self.duckdb.connection.execute(query).to_arrow_table().num_rows == 4, query
 
     def check_object_store(self, broker: Broker) -> None:
         """Java is left out, because it would need the AWS SDK."""

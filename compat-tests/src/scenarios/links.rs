@@ -258,12 +258,15 @@ fn import(kafka: &mut KafkaRelease, clients: &mut Clients) -> Result<Vec<Broker>
     let mut words = vec!["import", "--from"];
     words.extend(dirs.iter().map(String::as_str));
     let mut ours = servers(kafka.nodes.len())?;
+    // A new broker that lacks an option of the first one receives no replicas.
+    for broker in &mut ours {
+        broker.set("sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512");
+    }
     let first = ours.first_mut().context("no server")?;
     let (address, login) = (first.address.clone(), format!("127.0.0.1:{}", free_port()?));
     first.set(&format!(
         "listeners=PLAINTEXT://{address},SASL_PLAINTEXT://{login}"
     ));
-    first.set("sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512");
     first.command(&[&words[..], &["--dry-run"]].concat())?;
     ensure!(!first.data_dir().exists(), "a dry run has written");
     first.command(&words)?;

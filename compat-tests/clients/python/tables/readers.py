@@ -12,7 +12,6 @@ from typing import Any
 from uuid import UUID
 
 import duckdb
-import pyarrow as pa
 from pyiceberg import expressions
 from pyiceberg.catalog.rest import RestCatalog
 from pyiceberg.table import StaticTable
@@ -134,7 +133,7 @@ class DuckDB:
             column, operator, value = where
             parameters = [] if value is None else [value]
             query = f"SELECT {', '.join(POSITION)} FROM {source} WHERE {column} {operator} {'?' * len(parameters)}"
-        return pa.table(self.connection.execute(query, parameters).arrow()).to_pylist()
+        return self.connection.execute(query, parameters).to_arrow_table().to_pylist()
 
 
 Reader = Java | PyIceberg | DuckDB
