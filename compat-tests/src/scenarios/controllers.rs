@@ -38,6 +38,10 @@ fn at_its_port(_shared: &str) -> Result<()> {
     let ports = [free_port()?, free_port()?].map(|port| format!("127.0.0.1:{port}"));
     let voters = format!("ensemble.voters=1@{},2@{}", ports[0], ports[1]);
     let dir = tempfile::tempdir()?;
+    let access = [
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "allow.everyone.if.no.acl.found=true",
+    ];
     let mut servers = Vec::new();
     for (id, port) in (1..).zip(&ports) {
         servers.push(Broker::spawned(&[
@@ -46,10 +50,12 @@ fn at_its_port(_shared: &str) -> Result<()> {
             &format!("listeners=CONTROLLER://{port}"),
             "controller.listener.names=CONTROLLER",
             "process.roles=controller",
-            "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-            "allow.everyone.if.no.acl.found=true",
+            access[0],
+            access[1],
         ])?);
     }
+    // The cluster stores these options from the file of a broker, which then stops.
+    let broker = Broker::start(&[&voters, "node.id=3", access[0], access[1]])?;
     wait::soon("both answer", || {
         Ok(ports.iter().all(|port| responds(port)))
     })?;
@@ -71,6 +77,12 @@ fn at_its_port(_shared: &str) -> Result<()> {
         ensure!(out.status.success(), "{tool} {args}: {said}");
         Ok(said)
     };
+    for port in &ports {
+        wait::eventually("the options apply", || {
+            ours("kafka-metadata-quorum", port, "describe --status")
+        })?;
+    }
+    drop(broker);
     for port in &ports {
         let told = [
             theirs(tools::METADATA_QUORUM, port, "describe --replication")?,

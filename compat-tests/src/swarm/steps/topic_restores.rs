@@ -17,7 +17,7 @@ use super::{Applied, Operator};
 use crate::broker::Broker;
 use crate::ensemble::Nodes as _;
 use crate::spoken::{self, committed_in, each, offset_fetch};
-use crate::swarm::checks::eventually;
+use crate::swarm::checks::{eventually, while_progressing};
 use crate::swarm::client::{EARLIEST, LATEST};
 use crate::swarm::model::{Contents, Violation};
 use crate::swarm::now_ms;
@@ -433,7 +433,8 @@ impl<'a> Operator<'a> {
                 self.client.refresh();
                 self.client.offset((topic.name, 0), LATEST, true)
             })?;
-            eventually(self.shared, "a mirror does not continue", || {
+            let progress = || spoken::end(&mirror.address, topic.name).ok();
+            while_progressing(self.shared, "a mirror does not continue", progress, || {
                 let status = mirror.command(&["link", "status"])?;
                 let findings = mirror
                     .client_command(&["explain"])
