@@ -71,7 +71,11 @@ impl<H: Host> Member<H> {
             return Err(UNSUPPORTED);
         }
         self.peer.meet(&hello);
-        self.sessions.on_connected(node, hello.incarnation);
+        let patience_ms = match mutated!(self, RestartKeepsSession) {
+            true => i64::MAX,
+            false => self.patience_ms(),
+        };
+        (self.sessions).on_connected(node, hello.incarnation, now.tick.plus_ms(patience_ms));
         let connection = Connection {
             hello,
             is_closing: false,

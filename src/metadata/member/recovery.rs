@@ -13,6 +13,7 @@ use crate::requests::{OpenLimits, Requests};
 use crate::snapshots::Snapshots;
 use dohle_base::cluster_format::ClusterFormat;
 use dohle_base::rate_windows::Windows;
+use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 use dohle_controller::lease::Lease;
 use dohle_controller::records::Record;
@@ -92,7 +93,9 @@ impl<H: Host> Member<H> {
             founding::can_be_alone(options.node, peer.voters())?;
         }
         let mut sessions = Sessions::default();
-        sessions.on_connected(options.node, options.incarnation);
+        // A single node has no other broker to hand its partitions to.
+        let leases_end = Tick(if options.has_peers { 0 } else { u64::MAX });
+        sessions.on_connected(options.node, options.incarnation, leases_end);
         let snapshot_bytes = stored.snapshot.map_or(0, |body| body.len() as u64);
         let session_timeout_ms = i64::try_from(options.zab.session_timeout_ms).unwrap_or(i64::MAX);
         Ok(Self {

@@ -92,6 +92,8 @@ pub enum Mutation {
     SilenceMeansExit,
     /// A lease begins although its broker has not applied a fencing that the leader has proposed.
     LeaseIgnoresProposedFencing,
+    /// A broker's session lasts for as long as another process of its node is connected.
+    RestartKeepsSession,
     /// A new leader continues with the next producer id in its metadata.
     ProducerIdsNotSkipped,
     /// Every new leader skips the same number of producer ids.

@@ -25,9 +25,9 @@ use dohle_zab_log::repair::{Source, repair};
 
 /// Mutations and the seeds that detect them, in the same format as in `mutations`.
 pub(crate) const FOUND: &[(Mutation, i32, u64)] = &[
-    (Mutation::ExtentUnchecked, 3, 42),
+    (Mutation::ExtentUnchecked, 3, 110),
     (Mutation::TornTailTrusted, 3, 157),
-    (Mutation::DamagedHistoryVotes, 3, 35),
+    (Mutation::DamagedHistoryVotes, 3, 57),
     (Mutation::DamageRefused, 3, 18),
     (Mutation::ChecksumsIgnored, 3, 50),
 ];

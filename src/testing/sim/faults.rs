@@ -442,13 +442,7 @@ impl World {
         {
             return violated(Property::Agreement, "the metadata images differ");
         }
-        match self.idle_broker() {
-            Some(node) => violated(
-                Property::Progress,
-                format!("{node} is fenced, or has no lease"),
-            ),
-            None => Ok(()),
-        }
+        self.check_brokers()
     }
 
     pub(crate) fn describe_health(&self) -> String {

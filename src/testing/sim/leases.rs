@@ -5,7 +5,8 @@
 
 use crate::clients::Purpose;
 use crate::history::{Property, Violation, violated};
-use crate::runner::count;
+use crate::run::Run;
+use crate::runner::{Simulation, count};
 use crate::world::World;
 use dohle_base::types::NodeId;
 use dohle_controller::command::RegisterBroker;
@@ -14,12 +15,13 @@ use dohle_controller::testing::registration;
 use dohle_controller::{Command, MetadataImage};
 use dohle_member::leader_requests::LeaderRequest;
 use dohle_zab::Hello;
+use dohle_zab::mutation::Mutation;
 
 impl World {
     /// Does what a broker does once it has joined: it records the cluster id in its log directories, and registers.
     pub(crate) fn after_joining(&mut self, node: NodeId) {
         let lease_ms = longest_ms(self.plan.settings.session_timeout_ms as i64);
-        let is_broker = self.plan.brokers.contains(&node);
+        let is_broker = self.plan.brokers.contains(&node) && !self.is_stalled(node);
         let server = self.server(node);
         let Some(running) = server.running.as_ref().filter(|it| it.member.has_joined()) else {
             return;
@@ -42,6 +44,17 @@ impl World {
                 Purpose::Registration,
             );
         }
+    }
+
+    /// Whether this process of a known broker never registers, like one that has become a dedicated controller.
+    fn is_stalled(&self, node: NodeId) -> bool {
+        self.stalls
+            && self.servers[&node].running.as_ref().is_some_and(|running| {
+                let own = running.identity.hello.incarnation;
+                let registered = running.member.image().broker(node);
+                own.as_u128().is_multiple_of(2)
+                    && registered.is_some_and(|it| it.incarnation != own)
+            })
     }
 
     pub(crate) fn note_reset(&mut self, of: &Hello) {
@@ -99,13 +112,39 @@ impl World {
         violated(Property::LeaseExcludesFencing, reason)
     }
 
-    /// A broker that is fenced or has no lease.
-    pub(crate) fn idle_broker(&self) -> Option<NodeId> {
-        self.plan.brokers.iter().copied().find(|node| {
-            self.servers[node].running.as_ref().is_some_and(|running| {
-                running.member.registration().is_none_or(|own| own.fenced)
-                    || running.lease_until <= self.clocks(*node).lease
-            })
-        })
+    /// Call this when the ensemble has been healthy for a while.
+    pub(crate) fn check_brokers(&self) -> Result<(), Violation> {
+        for &node in &self.plan.brokers {
+            let Some(running) = &self.servers[&node].running else {
+                continue;
+            };
+            if self.is_stalled(node) {
+                count("stalled brokers", 1);
+                let registered = running.member.image().broker(node);
+                if registered.is_some_and(|it| !it.fenced) {
+                    let reason = format!("the previous process of {node} is not fenced");
+                    return violated(Property::Progress, reason);
+                }
+            } else if running.member.registration().is_none_or(|own| own.fenced)
+                || running.lease_until <= self.clocks(node).lease
+            {
+                let reason = format!("{node} is fenced, or has no lease");
+                return violated(Property::Progress, reason);
+            }
+        }
+        Ok(())
     }
+}
+
+#[test]
+fn a_broker_that_restarts_and_never_registers_is_fenced() {
+    let run = |seed, mutation| Run {
+        mutation,
+        stalls: true,
+        ..Run::new(seed, 3)
+    };
+    let play = |seed, mutation| run(seed, mutation).play();
+    let simulation = Simulation::new(&play);
+    simulation.cover(1..=80, &[("stalled brokers", 24)]);
+    simulation.detect(&[(Mutation::RestartKeepsSession, 1, "is not fenced")]);
 }

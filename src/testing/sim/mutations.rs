@@ -8,12 +8,12 @@ use dohle_zab::mutation::Mutation;
 /// Mutations that require a run with `founds` are listed in `founding`.
 const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::TruncatedOnDiskOnly, 3, 4),
-    (Mutation::NewLeaderAckedEarly, 3, 136_676),
+    (Mutation::NewLeaderAckedEarly, 3, 136_685),
     (Mutation::EpochBeforeHistory, 3, 172_828),
     (Mutation::AckBeforeWrite, 3, 172_828),
     (Mutation::EarlyAckCounts, 3, 10_953_668),
     (Mutation::HolesOnJoining, 3, 1),
-    (Mutation::CounterOverflow, 3, 9),
+    (Mutation::CounterOverflow, 3, 17),
     (Mutation::ProposeToUpToDateOnly, 3, 1),
     (Mutation::DuplicateProposeTaken, 3, 1),
     (Mutation::UpToDateCarriesOldCommit, 3, 37_920),
@@ -22,7 +22,7 @@ const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::TruncationSkipped, 3, 4),
     (Mutation::ReconfigAtCommit, 3, 2118),
     (Mutation::ReconfigWhilePending, 3, 1727),
-    (Mutation::ReconfigWithoutQuorum, 3, 182),
+    (Mutation::ReconfigWithoutQuorum, 3, 201),
     (Mutation::BetterHistoryIgnored, 3, 58_379),
     (Mutation::AckEpochEarly, 3, 10_881_233),
     (Mutation::StaleAckSent, 3, 3102),
@@ -39,11 +39,11 @@ const BY_SCENARIO: [Mutation; 2] = [
 /// The mutations of the member around the peer. `replacements` and `metadata` have more.
 pub(crate) const OF_THE_MEMBER: &[(Mutation, u64, &str)] = &[
     (Mutation::OvertakenRequestsDropped, 6, "AnsweredOnce"),
-    (Mutation::DuplicatesDecided, 69, ANY_FAILURE),
+    (Mutation::DuplicatesDecided, 81, ANY_FAILURE),
     (Mutation::SilenceMeansExit, 964, "LeaseExcludesFencing"),
     (
         Mutation::LeaseIgnoresProposedFencing,
-        17_289,
+        17_549,
         "LeaseExcludesFencing",
     ),
 ];

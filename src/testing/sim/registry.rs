@@ -243,6 +243,6 @@ fn every_mutation_is_detected() {
         (Some(Mutation::RespondBeforeCommit), 0, ""),
         (Some(Mutation::NoHighestIdRecord), 4, ""),
         (Some(Mutation::IgnoreRestores), 0, ""),
-        (Some(Mutation::NoIdsInMetadata), 0, ""),
+        (Some(Mutation::NoIdsInMetadata), 3, ""),
     ]);
 }

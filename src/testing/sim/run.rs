@@ -14,6 +14,8 @@ pub(crate) struct Run {
     pub(crate) founds: bool,
     /// Whether files are damaged or outdated (`sim::damage`).
     pub(crate) damages: bool,
+    /// Whether some restarted brokers never register (`sim::leases`).
+    pub(crate) stalls: bool,
 }
 
 impl Run {
@@ -24,6 +26,7 @@ impl Run {
             mutation: Mutation::None,
             founds: false,
             damages: false,
+            stalls: false,
         }
     }
 
@@ -43,8 +46,8 @@ impl Run {
         count("virtual microseconds", world.now);
         result.map_err(|error| {
             format!(
-                "DOHLE_SIM_VOTERS={} DOHLE_SIM_FOUNDS={} DOHLE_SIM_DAMAGES={}: {error}",
-                self.voters, self.founds, self.damages
+                "DOHLE_SIM_VOTERS={} DOHLE_SIM_FOUNDS={} DOHLE_SIM_DAMAGES={} DOHLE_SIM_STALLS={}: {error}",
+                self.voters, self.founds, self.damages, self.stalls
             )
         })
     }

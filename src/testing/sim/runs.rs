@@ -54,7 +54,11 @@ fn replay() {
     let name: String = from_environment("DOHLE_SIM_MUTATION").unwrap_or_default();
     let mut all = Mutation::ALL
         .into_iter()
-        .chain([Mutation::FoundingUnmarked, Mutation::LinksJudgedOnce])
+        .chain([
+            Mutation::FoundingUnmarked,
+            Mutation::LinksJudgedOnce,
+            Mutation::RestartKeepsSession,
+        ])
         .chain(
             crate::mutations::OF_THE_MEMBER
                 .iter()
@@ -68,6 +72,7 @@ fn replay() {
         mutation: mutation.unwrap_or_default(),
         founds: from_environment("DOHLE_SIM_FOUNDS").unwrap_or(false),
         damages: from_environment("DOHLE_SIM_DAMAGES").unwrap_or(false),
+        stalls: from_environment("DOHLE_SIM_STALLS").unwrap_or(false),
     };
     Simulation::new(&|seed, ()| run(seed).play()).replay();
 }
@@ -78,6 +83,7 @@ fn soak() {
     let run = |seed: u64| Run {
         founds: seed % 4 == 3,
         damages: seed % 4 == 2,
+        stalls: seed % 4 == 1,
         ..Run::new(seed, [3, 5, 7][(seed % 3) as usize])
     };
     Simulation::new(&|seed, ()| run(seed).play()).soak();

@@ -83,6 +83,8 @@ pub(crate) struct World {
     pub(crate) damages: Damages,
     pub(crate) clients: Vec<Client>,
     pub(crate) requests: Requests,
+    /// See `Run::stalls`.
+    pub(crate) stalls: bool,
     pub(crate) faults_over: bool,
     /// When all nodes had caught up and all requests had responses, and the number of elections at that time.
     pub(crate) healthy_since: Option<(u64, u64)>,
@@ -106,7 +108,10 @@ impl World {
             true => Plan::of_a_founding(run.voters, &mut chance),
             false => Plan::new(run.voters, &mut chance),
         };
-        Self::of(plan, chance, run.mutation, true)
+        Self {
+            stalls: run.stalls,
+            ..Self::of(plan, chance, run.mutation, true)
+        }
     }
 
     pub(crate) fn of(plan: Plan, mut chance: Chance, mutation: Mutation, traced: bool) -> Self {
@@ -128,6 +133,7 @@ impl World {
             damages: Damages::default(),
             clients: vec![Client::default(); plan.clients],
             requests: Requests::default(),
+            stalls: false,
             faults_over: false,
             healthy_since: None,
             settled: false,

@@ -10,6 +10,9 @@
 //! process keeps its connections open. The previous ensemble leader gets a shorter timeout, reduced by the time for which it was already
 //! unresponsive.
 //!
+//! A restarted broker ends its previous session when it registers. If it does not, for example because it has become a dedicated controller, that session
+//! ends one timeout after the new process has connected.
+//!
 //! This module is pure. Its output is controller commands, which are repeated until the image shows their effect.
 
 use std::collections::BTreeSet;
@@ -17,7 +20,6 @@ use std::collections::BTreeSet;
 use uuid::Uuid;
 
 use crate::command::{ChangeBroker, Command};
-use crate::configs::static_options::is_dedicated_controller;
 use crate::image::{BrokerRegistration, MetadataImage};
 use dohle_base::small_map::SmallMap;
 use dohle_base::state_machine::Tick;
@@ -42,6 +44,8 @@ enum Liveness {
 #[derive(Debug, Default)]
 pub struct Sessions {
     liveness: SmallMap<NodeId, Liveness>,
+    /// For each node, the time from which only the process that connected last can hold a lease.
+    earlier_leases_end: SmallMap<NodeId, Tick>,
     /// Set while this node is the active controller: the deadline for brokers that it has not heard from.
     grace_until: Option<Tick>,
     /// The previous controller, and the deadline for hearing from it. The deadline is set when this node becomes the active controller.
@@ -52,13 +56,14 @@ pub struct Sessions {
 
 impl Sessions {
     /// Peer connections are tracked on every node, so a new controller knows which brokers failed along with the old one.
-    pub fn on_connected(&mut self, node: NodeId, incarnation: Uuid) {
+    pub fn on_connected(&mut self, node: NodeId, incarnation: Uuid, earlier_leases_end: Tick) {
         self.liveness.insert(node, Liveness::Alive(incarnation));
+        self.earlier_leases_end.insert(node, earlier_leases_end);
     }
 
     /// Called when a node starts to follow this one, or is heard from again.
     pub fn on_learner(&mut self, node: NodeId, incarnation: Uuid) {
-        self.on_connected(node, incarnation);
+        self.liveness.insert(node, Liveness::Alive(incarnation));
         self.heard_from.insert(node);
     }
 
@@ -136,21 +141,17 @@ impl Sessions {
     }
 
     /// Whether a broker is alive, or `None` if that is not known yet.
-    fn is_alive(
-        &self,
-        image: &MetadataImage,
-        broker: &BrokerRegistration,
-        now: Tick,
-    ) -> Option<bool> {
+    fn is_alive(&self, broker: &BrokerRegistration, now: Tick) -> Option<bool> {
         let grace_deadline = self.grace_deadline(broker.id)?;
         match self.liveness.get(&broker.id) {
             Some(Liveness::Alive(incarnation)) if *incarnation == broker.incarnation => {
                 Some(now < grace_deadline || self.heard_from.contains(&broker.id))
             }
-            // Another process of this node is connected. Its registration will end the previous session, unless it never registers.
-            Some(Liveness::Alive(other)) => (!broker.fenced
-                && is_dedicated_controller(image, broker.id, *other))
-            .then_some(false),
+            // The leader's heartbeats repeat this check, so `next_deadline` need not wake it up.
+            Some(Liveness::Alive(_)) => {
+                let leases_end = *self.earlier_leases_end.get(&broker.id)?;
+                (now >= leases_end.max(grace_deadline)).then_some(false)
+            }
             Some(Liveness::Gone(since) | Liveness::Lost(since)) => (now >= *since).then_some(false),
             None => (now >= grace_deadline).then_some(false),
         }
@@ -165,7 +166,7 @@ impl Sessions {
     /// The commands that fence dead brokers and unfence live ones. Empty unless this node is the active controller.
     pub fn due(&self, image: &MetadataImage, now: Tick) -> Vec<Command> {
         let known = image.brokers().filter_map(|broker| {
-            let lives = self.is_alive(image, broker, now)?;
+            let lives = self.is_alive(broker, now)?;
             (lives == broker.fenced).then_some((broker, lives))
         });
         let (back, mut gone): (Vec<_>, Vec<_>) = known.partition(|(_, lives)| *lives);
@@ -208,7 +209,7 @@ mod tests {
         let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
         let mut sessions = Sessions::default();
         for id in [1, 2] {
-            sessions.on_connected(NodeId(id), incarnation(id));
+            sessions.on_connected(NodeId(id), incarnation(id), Tick(0));
         }
         sessions.on_closed(NodeId(2), Tick(0));
         assert!(
@@ -223,7 +224,7 @@ mod tests {
 
         fence(&mut image, 2);
         assert!(changes(&sessions, &image, 100).is_empty(), "it is done");
-        sessions.on_connected(NodeId(2), incarnation(2));
+        sessions.on_connected(NodeId(2), incarnation(2), Tick(0));
         assert_eq!(changes(&sessions, &image, 100), [(2, false)]);
         sessions.on_led_by_another();
         assert!(changes(&sessions, &image, 9999).is_empty());
@@ -236,7 +237,7 @@ mod tests {
         let image = cluster_of(&[(1, None), (2, None), (3, None), (4, None)]);
         let mut sessions = Sessions::default();
         for id in 1..=4 {
-            sessions.on_connected(NodeId(id), incarnation(id));
+            sessions.on_connected(NodeId(id), incarnation(id), Tick(0));
         }
         sessions.on_message(NodeId(4), Tick(0));
         sessions.on_leading(NodeId(1), Tick(100), 2000, 2000);
@@ -253,7 +254,7 @@ mod tests {
         let image = cluster_of(&[(1, None), (2, None), (3, None)]);
         let mut sessions = Sessions::default();
         for id in 1..=3 {
-            sessions.on_connected(NodeId(id), incarnation(id));
+            sessions.on_connected(NodeId(id), incarnation(id), Tick(0));
         }
         sessions.on_following(NodeId(3));
         assert_eq!(sessions.next_deadline(Tick(0)), None);
@@ -316,8 +317,8 @@ mod tests {
     fn the_leader_before_has_what_is_left_of_its_session() {
         let image = cluster_of(&[(1, None), (3, None)]);
         let mut sessions = Sessions::default();
-        sessions.on_connected(NodeId(1), incarnation(1));
-        sessions.on_connected(NodeId(3), incarnation(3));
+        sessions.on_connected(NodeId(1), incarnation(1), Tick(0));
+        sessions.on_connected(NodeId(3), incarnation(3), Tick(0));
         sessions.on_following(NodeId(3));
         sessions.on_leading(NodeId(1), Tick(100), 9000, 2000);
         assert!(changes(&sessions, &image, 7099).is_empty());
@@ -341,11 +342,24 @@ mod tests {
     }
 
     #[test]
+    fn a_broker_whose_next_process_never_registers_is_fenced_after_its_lease() {
+        let image = cluster_of(&[(1, None), (2, None)]);
+        let mut sessions = Sessions::default();
+        sessions.on_connected(NodeId(1), Uuid::from_u128(12345), Tick(2000));
+        sessions.on_leading(NodeId(3), Tick(100), 2000, 2000);
+        sessions.on_connected(NodeId(2), Uuid::from_u128(12346), Tick(3000));
+        sessions.on_learner(NodeId(2), Uuid::from_u128(12346));
+        assert!(changes(&sessions, &image, 2099).is_empty());
+        assert_eq!(changes(&sessions, &image, 2999), [(1, true)]);
+        assert_eq!(changes(&sessions, &image, 3000), [(1, true), (2, true)]);
+    }
+
+    #[test]
     fn brokers_that_fail_at_nearly_the_same_time_are_fenced_together() {
         let image = cluster_of(&[(1, None), (2, None), (3, None), (4, None)]);
         let mut sessions = Sessions::default();
         for id in 1..=4 {
-            sessions.on_connected(NodeId(id), incarnation(id));
+            sessions.on_connected(NodeId(id), incarnation(id), Tick(0));
         }
         sessions.on_leading(NodeId(4), Tick(0), 0, 2000);
         (1..=4).for_each(|id| sessions.on_learner(NodeId(id), incarnation(id)));

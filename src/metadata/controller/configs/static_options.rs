@@ -55,8 +55,6 @@ impl StaticOptions {
 /// The part of the record `node.options` that has a node's last role.
 #[derive(Encode, Decode)]
 pub(crate) struct LastRole {
-    #[n(0)]
-    process: u64,
     #[n(1)]
     is_broker: bool,
 }
@@ -64,16 +62,6 @@ pub(crate) struct LastRole {
 impl ServiceRecord for LastRole {
     const NAME: &'static str = "node.options";
     type Key = NodeId;
-}
-
-/// Whether this very process has published that it has no broker role.
-pub(crate) fn is_dedicated_controller(
-    image: &MetadataImage,
-    id: NodeId,
-    incarnation: Uuid,
-) -> bool {
-    let role = image.service_record::<LastRole>(&id).ok().flatten();
-    role.is_some_and(|role| !role.is_broker && role.process == incarnation.as_u64_pair().1)
 }
 
 /// The static options of this process.

@@ -152,6 +152,6 @@ fn mutations_are_detected() {
     SIMULATION.detect(&[
         (Some(Mutation::TrustEveryReplica), 2, "omits records"),
         (Some(Mutation::TrustOneMember), 3, "omits records"),
-        (Some(Mutation::IgnoreEpochs), 1, "differs at offset"),
+        (Some(Mutation::IgnoreEpochs), 13, "differs at offset"),
     ]);
 }
