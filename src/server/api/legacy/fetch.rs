@@ -3,12 +3,11 @@
 //! An old consumer advances only when it receives a message. Transaction markers and batches that compaction has emptied yield none, so the fetch
 //! continues after them in another round. Kafka 3.9 returns an incomplete message instead, and the consumer repeats the same fetch.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::{Buf, BufMut, Bytes};
 use indexmap::IndexMap;
-use tokio::time::Instant;
 
 use super::conversion::{self, Limit};
 use super::{HEADER_BYTES, LegacyRequest, NoResponse, offset_records};
@@ -19,6 +18,7 @@ use dohle_base::metrics::events::Event;
 use dohle_base::types::Offset;
 use dohle_controller::topics::CONSUMER_OFFSETS;
 use dohle_data_plane::{FileRange, Response, ResponsePart};
+use dohle_host::step_clock;
 use dohle_protocol::legacy::ConversionError;
 use dohle_protocol::legacy::down_conversion::{Converted, DownConversion};
 use dohle_protocol::legacy::partitions::{self, Key};
@@ -121,7 +121,8 @@ impl<'a> Fetch<'a> {
             let first = rand::random::<u32>() as usize % wanted.len();
             wanted.rotate_left(first);
         }
-        let wait = self.deadline.saturating_duration_since(Instant::now());
+        // The next round counts its wait from this reading.
+        let wait = self.deadline.saturating_duration_since(step_clock::fresh());
         let mut body = Vec::new();
         body.put_i32(self.replica_id);
         body.put_i32(if is_empty {
