@@ -183,7 +183,7 @@ fn settled(members: &[Member]) -> bool {
         .iter()
         .map(|member| member.seen().owned.clone())
         .collect();
-    owned.iter().all(|owned| owned.len() == 2)
+    owned.iter().all(|owned| owned.len() * members.len() == 6)
         && owned.iter().flatten().collect::<BTreeSet<_>>().len() == 6
 }
 
@@ -191,7 +191,7 @@ fn three_members(address: &str) -> Result<()> {
     let topic = topic(address, "kcat-group", 6)?;
     let group = paths::unique("kcat-group");
     for round in 0..2 {
-        let members = (0..3)
+        let mut members = (0..3)
             .map(|_| Member::open(address, &group, &topic))
             .collect::<Result<Vec<_>>>()?;
         wait::soon("three members share six partitions", || {
@@ -243,8 +243,12 @@ fn three_members(address: &str) -> Result<()> {
             offsets.len() == 6 && offsets.values().all(|offsets| *offsets == wanted),
             "round {round}: {offsets:?}"
         );
-        for member in members {
+        // kcat can leave without a commit if it is stopped during a rebalance.
+        while let Some(member) = members.pop() {
             member.close()?;
+            wait::soon("the other members share the partitions", || {
+                Ok(members.is_empty() || settled(&members))
+            })?;
         }
     }
     Ok(())
