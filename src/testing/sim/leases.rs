@@ -146,5 +146,5 @@ fn a_broker_that_restarts_and_never_registers_is_fenced() {
     let play = |seed, mutation| run(seed, mutation).play();
     let simulation = Simulation::new(&play);
     simulation.cover(1..=80, &[("stalled brokers", 24)]);
-    simulation.detect(&[(Mutation::RestartKeepsSession, 1, "is not fenced")]);
+    simulation.detect(&[(Mutation::RestartKeepsSession, 20, "is not fenced")]);
 }
