@@ -27,7 +27,7 @@ const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::AckEpochEarly, 3, 10_881_233),
     (Mutation::StaleAckSent, 3, 3102),
     (Mutation::SyncUnconfirmed, 3, 13),
-    (Mutation::DeliverBeforeDurable, 3, 16),
+    (Mutation::DeliverBeforeDurable, 3, 69),
 ];
 
 /// These need precisely timed failures that random runs rarely produce. `metadata/zab/tests/bugs.rs` has a scenario for each.
