@@ -39,9 +39,7 @@ prepare_python() {
     DOHLE_GZIP_LEVEL=0 "$CHECKOUT/packages/bindings.py" dohle.bin "$work"
     # A debug binary is large, so each copy is deleted before it reaches the disk.
     rm dohle.bin
-    local requirements=$CLIENTS/python/requirements-bindings.txt version
-    version=$("$PYTHON" -c 'import platform; print(platform.python_version())')
-    python3 -m pip download --quiet --only-binary :all: --python-version "$version" --dest wheels --requirement "$requirements"
+    "$PYTHON" -m pip download --quiet --only-binary :all: --dest wheels --requirement "$CLIENTS/python/requirements-bindings.txt"
     # Debian's Python may lack ensurepip, so pip runs from its wheel.
     as_user "$PYTHON" -m venv --without-pip "$work/venv"
     local pip=(wheels/pip-*.whl)
