@@ -3,7 +3,7 @@
 
 const assert = require("node:assert/strict");
 const { spawnSync } = require("node:child_process");
-const { mkdtempSync, rmSync, writeFileSync } = require("node:fs");
+const { mkdtempSync, readFileSync, rmSync, writeFileSync } = require("node:fs");
 const { dirname, join, resolve } = require("node:path");
 const { test } = require("node:test");
 
@@ -74,19 +74,19 @@ function run(context, runner, suite, ...flags) {
   context.after(() => rmSync(cwd, { recursive: true }));
   writeFileSync(join(cwd, file), imports + MARK + suite);
   const command = join(dirname(require.resolve(`${runner}/package.json`)), "../.bin", runner);
-  const { stdout, stderr, error } = spawnSync(command, [...commonFlags, ...flags], { cwd, encoding: "utf8", timeout: 120_000 });
+  const { stderr, error } = spawnSync(command, [...commonFlags, ...flags], { cwd, encoding: "utf8", timeout: 120_000 });
   assert.ifError(error);
-  assert.ok(stdout, stderr);
-  return { stdout, stderr };
+  return { cwd, stderr };
 }
 
 const marksIn = (text) => [...text.matchAll(/client_id="(\w+)" ms=0, hits/g)].map(([, clientId]) => clientId);
 
 for (const runner of Object.keys(RUNNERS)) {
   test(`a test that times out under ${runner} gets the report once, and its wait ends`, (context) => {
-    const { stdout } = run(context, runner, SUITE, runner === "jest" ? "--json" : "--reporter=json");
-    const reports = JSON.parse(stdout).testResults[0].assertionResults.map(({ failureMessages }) => marksIn(failureMessages.join()));
-    assert.deepEqual(reports, [[], ["shared"], ["hook"], ["thrown"], ["own"], []], stdout);
+    const { cwd } = run(context, runner, SUITE, runner === "jest" ? "--json" : "--reporter=json", "--outputFile=results.json");
+    const results = readFileSync(join(cwd, "results.json"), "utf8");
+    const reports = JSON.parse(results).testResults[0].assertionResults.map(({ failureMessages }) => marksIn(failureMessages.join()));
+    assert.deepEqual(reports, [[], ["shared"], ["hook"], ["thrown"], ["own"], []], results);
   });
 }
 
