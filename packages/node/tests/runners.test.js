@@ -3,7 +3,7 @@
 
 const assert = require("node:assert/strict");
 const { spawnSync } = require("node:child_process");
-const { mkdtempSync, readFileSync, rmSync, writeFileSync } = require("node:fs");
+const { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } = require("node:fs");
 const { dirname, join, resolve } = require("node:path");
 const { test } = require("node:test");
 
@@ -74,8 +74,9 @@ function run(context, runner, suite, ...flags) {
   context.after(() => rmSync(cwd, { recursive: true }));
   writeFileSync(join(cwd, file), imports + MARK + suite);
   const command = join(dirname(require.resolve(`${runner}/package.json`)), "../.bin", runner);
-  const { stderr, error } = spawnSync(command, [...commonFlags, ...flags], { cwd, encoding: "utf8", timeout: 120_000 });
+  const { stdout, stderr, error } = spawnSync(command, [...commonFlags, ...flags], { cwd, encoding: "utf8", timeout: 120_000 });
   assert.ifError(error);
+  assert.ok(stdout || existsSync(join(cwd, "results.json")), stderr);
   return { cwd, stderr };
 }
 
