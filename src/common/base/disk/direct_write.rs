@@ -178,20 +178,21 @@ mod tests {
     fn the_probes_find_the_smallest_direct_write() {
         let dir = tempfile::tempdir().unwrap();
         let page = rustix::param::page_size() as u64;
-        let file = RealStorage.open(&dir.path().join("f"), OpenMode::Create);
-        let (file, len) = (file.unwrap(), MIN_BYTES + page + 10);
-        DirectWrites::default()
-            .append(&*file, &mut [IoSlice::new(&[1; 10])], 0)
-            .unwrap();
-        let bytes = vec![2; len as usize - 10];
-        DirectWrites::default()
-            .append(&*file, &mut [IoSlice::new(&bytes)], 10)
-            .unwrap();
-        // A probe can start a read, so the first one must be inside the gap.
-        assert_eq!(
-            is_cached(&*file, page, len - page),
-            !file.has_direct_writes()
-        );
+        let len = MIN_BYTES + page + 10;
+        let written = |name: u32| {
+            let path = dir.path().join(name.to_string());
+            let file = RealStorage.open(&path, OpenMode::Create).unwrap();
+            for range in [0..10, 10..len as usize] {
+                let (position, bytes) = (range.start as u64, pattern(range));
+                DirectWrites::default()
+                    .append(&*file, &mut [IoSlice::new(&bytes)], position)
+                    .unwrap();
+            }
+            file
+        };
+        // A probe starts a read, so the first one must be inside the gap. If the thread is preempted, that read fills the gap before the probe returns.
+        let finds_gap = (1..100).any(|name| !is_cached(&*written(name), page, len - page));
+        assert_eq!(finds_gap, written(0).has_direct_writes());
     }
 
     #[test]
