@@ -4,19 +4,17 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::watch;
 
 use crate::listeners::ClientListeners;
-use crate::stop::has_other_in_sync;
 use crate::{BrokerError, absent_brokers, declared_access, state_limits, supervisor};
 use dohle_base::config::BrokerConfig;
 use dohle_base::memory::{budget, system_limit_bytes};
 use dohle_base::types::{NodeId, TopicId, TopicPartition};
 use dohle_controller::MetadataImage;
 use dohle_controller::brokers::capacity::{self, Capacity, REPLICA_BYTES};
-use dohle_controller::command::{ChangeBroker, Command};
 use dohle_log::LogManager;
 use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_node::Node;
@@ -171,16 +169,8 @@ pub(crate) async fn wait_for_deletions(
     // This node may be the active controller of brokers that are running.
     let balancing = balancer::run(Arc::clone(&node), stopping);
     tokio::spawn(node.supervisor().until_done("balancer", balancing));
-    let (mut epoch, mut elected) = (node.metadata.epoch(), Instant::now());
     loop {
         report_admin_only(&node).await;
-        if epoch != node.metadata.epoch() || node.metadata.leader().is_none() {
-            (epoch, elected) = (node.metadata.epoch(), Instant::now());
-        }
-        // A new controller must first fence the dead brokers, or one of them could become the last in-sync replica.
-        if elected.elapsed() > session_timeout + POLL_INTERVAL {
-            fence_previous_process(&node).await;
-        }
         if let Ok(error) = tokio::time::timeout(POLL_INTERVAL, node.metadata.stopped()).await {
             let reason = error.map_or("the metadata service has stopped".to_owned(), |error| {
                 error.to_string()
@@ -210,22 +200,6 @@ async fn report_admin_only(node: &Node) {
         ..last_reported(&node.config(), &image)
     };
     submit(&node.metadata, node.id, capacity).await;
-}
-
-/// Lets other brokers take over, unless they are admin-only too. The controller does not fence a connected broker, because it expects a new registration.
-async fn fence_previous_process(node: &Node) {
-    let image = node.metadata();
-    // Even if they can take over nothing, running brokers must not present this one as a leader.
-    let is_another_running = image.brokers().any(|other| {
-        other.id != node.id && other.is_active() && !capacity::is_admin_only(&image, other.id)
-    });
-    if let Some(broker) = image.broker(node.id)
-        && !broker.fenced
-        && (is_another_running || has_other_in_sync(&image, node.id))
-    {
-        let command = Command::ChangeBroker(ChangeBroker::set_fenced(node.id, broker.epoch, true));
-        let _ = node.metadata.submit(command).await;
-    }
 }
 
 /// Startup opens every log on disk, even if its partition has been deleted or moved. Removes such logs first if there are too many logs.

@@ -11,7 +11,7 @@
 //! unresponsive.
 //!
 //! A restarted broker ends its previous session when it registers. If it does not, for example because it has become a dedicated controller, that session
-//! ends one timeout after the new process has connected.
+//! ends when the previous process can no longer hold a lease.
 //!
 //! This module is pure. Its output is controller commands, which are repeated until the image shows their effect.
 
@@ -58,7 +58,10 @@ impl Sessions {
     /// Peer connections are tracked on every node, so a new controller knows which brokers failed along with the old one.
     pub fn on_connected(&mut self, node: NodeId, incarnation: Uuid, earlier_leases_end: Tick) {
         self.liveness.insert(node, Liveness::Alive(incarnation));
-        self.earlier_leases_end.insert(node, earlier_leases_end);
+        // Leases from earlier controllers end with the grace period. A later time would fence the brokers of a restarted cluster one by one.
+        let is_new = self.grace_until.is_some() && !self.heard_from.contains(&node);
+        let end = if is_new { Tick(0) } else { earlier_leases_end };
+        self.earlier_leases_end.insert(node, end);
     }
 
     /// Called when a node starts to follow this one, or is heard from again.
@@ -190,7 +193,8 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cluster_of, fence, registration, run};
+    use crate::testing::{cluster_of, fence, partition_of, registration, run};
+    use dohle_base::types::PartitionId;
 
     fn changes(sessions: &Sessions, image: &MetadataImage, now: u64) -> Vec<(i32, bool)> {
         let of = |command: Command| match command {
@@ -347,11 +351,30 @@ mod tests {
         let mut sessions = Sessions::default();
         sessions.on_connected(NodeId(1), Uuid::from_u128(12345), Tick(2000));
         sessions.on_leading(NodeId(3), Tick(100), 2000, 2000);
+        sessions.on_learner(NodeId(2), incarnation(2));
         sessions.on_connected(NodeId(2), Uuid::from_u128(12346), Tick(3000));
         sessions.on_learner(NodeId(2), Uuid::from_u128(12346));
         assert!(changes(&sessions, &image, 2099).is_empty());
         assert_eq!(changes(&sessions, &image, 2999), [(1, true)]);
         assert_eq!(changes(&sessions, &image, 3000), [(1, true), (2, true)]);
+    }
+
+    #[test]
+    fn the_brokers_of_a_restarted_cluster_that_register_late_all_remain_eligible() {
+        let mut image = cluster_of(&[(1, None), (2, None)]);
+        partition_of(&mut image, &[1, 2], &[1, 2], 1);
+        let mut sessions = Sessions::default();
+        sessions.on_connected(NodeId(1), Uuid::from_u128(901), Tick(0));
+        sessions.on_leading(NodeId(1), Tick(100), 2000, 0);
+        sessions.on_connected(NodeId(2), Uuid::from_u128(902), Tick(2900));
+        assert!(changes(&sessions, &image, 2099).is_empty());
+        for now in [2100, 2900] {
+            for command in sessions.due(&image, Tick(now)) {
+                run(&mut image, command);
+            }
+        }
+        let state = image.partition("t", PartitionId(0)).unwrap();
+        assert_eq!(state.elr()[..], [NodeId(1), NodeId(2)]);
     }
 
     #[test]
