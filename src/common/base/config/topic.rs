@@ -165,12 +165,9 @@ impl TopicConfig {
         Some(self.delivery_delay_ms).filter(|ms| *ms >= 0)
     }
 
-    /// `retention.ms`, raised so that consumers have at least as long as the delay to read a record.
+    /// `retention.ms`, raised to the minimum that a delayed topic needs.
     pub fn retention_with_delay(&self) -> i64 {
-        match self.retention_ms {
-            unlimited @ ..0 => unlimited,
-            ms => ms.max(self.delivery_delay_ms.saturating_mul(2)),
-        }
+        needed_retention(self).unwrap_or(self.retention_ms)
     }
 
     /// Whether this config requires more than `before` to acknowledge a record: a higher `min.insync.replicas`, or `durable.acks`.

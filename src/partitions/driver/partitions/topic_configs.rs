@@ -83,12 +83,13 @@ mod tests {
     }
 
     #[test]
-    fn a_retention_is_at_least_twice_the_delay() {
-        for (retention, delay, expected) in [("7", "6", 12), ("7", "3", 7), ("-1", "6", -1)] {
+    fn a_retention_is_at_least_twice_the_longest_wait() {
+        for (retention, delay, expected) in [("7", "2", 8), ("7", "1", 7), ("-1", "6", -1)] {
             let mut image = cluster_of(&[(1, None)]);
             let records = [
                 Record::topic_config("t", "retention.ms", retention),
                 Record::topic_config("t", topic::DELIVERY_DELAY, delay),
+                Record::topic_config("t", "message.timestamp.after.max.ms", "2"),
             ];
             commit(&mut image, &records);
             let config = TopicConfigs::new(&image, &BrokerConfig::default()).of("t");
