@@ -61,12 +61,13 @@ pub(crate) fn read_small_file(storage: &dyn Storage, path: &Path) -> io::Result<
     }
 }
 
-/// The text of a small file; empty if it is unreadable or not UTF-8, `None` if it does not exist.
+/// The text of a small file; U+FFFD if it is unreadable or not UTF-8, `None` if it does not exist.
 pub(super) fn read_lenient(storage: &dyn Storage, path: &Path) -> io::Result<Option<String>> {
+    let invalid = || char::REPLACEMENT_CHARACTER.to_string();
     Ok(match read_small_file(storage, path)? {
         SmallFile::Missing => None,
-        SmallFile::Unreadable => Some(String::new()),
-        SmallFile::Bytes(bytes) => Some(String::from_utf8(bytes).unwrap_or_default()),
+        SmallFile::Unreadable => Some(invalid()),
+        SmallFile::Bytes(bytes) => Some(String::from_utf8(bytes).unwrap_or_else(|_| invalid())),
     })
 }
 
@@ -175,7 +176,8 @@ pub(crate) fn read_epochs(
     storage: &dyn Storage,
     path: &Path,
 ) -> io::Result<Vec<(LeaderEpoch, Offset)>> {
-    let Some(text) = read_lenient(storage, path)? else {
+    // Kafka leaves the file empty until the partition has an epoch.
+    let Some(text) = read_lenient(storage, path)?.filter(|text| !text.is_empty()) else {
         return Ok(Vec::new());
     };
     let parsed = entries(&text).and_then(|lines| {
