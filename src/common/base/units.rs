@@ -1,4 +1,6 @@
-//! Parses and formats sizes and durations.
+//! Parses and formats sizes, durations and counts.
+
+use std::fmt::Display;
 
 use jiff::{SignedDuration, Span};
 
@@ -65,6 +67,12 @@ pub fn bytes(count: u64) -> String {
         .find(|(bits, _)| rounded(bits - 10) >= 1024.0)
         .unwrap_or((0, "B"));
     format!("{}{unit}", rounded(bits))
+}
+
+/// Formats a count, such as `1 replica` or `2 replicas`.
+pub fn counted<T: Display + PartialEq + From<u8>>(count: T, noun: &str) -> String {
+    let plural = if count == T::from(1) { "" } else { "s" };
+    format!("{count} {noun}{plural}")
 }
 
 #[cfg(test)]

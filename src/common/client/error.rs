@@ -182,6 +182,9 @@ fn meaning(code: ErrorCode) -> &'static str {
         ErrorCode::GroupIdNotFound => "the group does not exist",
         ErrorCode::NonEmptyGroup => "the group still has members",
         ErrorCode::TransactionalIdNotFound => "the transactional id does not exist",
+        ErrorCode::OffsetNotAvailable => {
+            "the new leader has not heard from all in-sync replicas yet"
+        }
         ErrorCode::OffsetOutOfRange => "the offset is out of range",
         ErrorCode::KafkaStorageError => {
             "the broker cannot use its disk or its object store; run `dohle explain`"

@@ -87,8 +87,8 @@ use dohle_base::cold::CollectMap;
 use dohle_protocol::messages::metadata_request::MetadataRequestTopic;
 use dohle_protocol::messages::metadata_response::{MetadataResponseBroker, MetadataResponseTopic};
 use dohle_protocol::messages::{
-    ApiVersionsRequest, DescribeClusterRequest, MetadataRequest, MetadataResponse, StrBytes,
-    TopicName,
+    ApiVersionsRequest, DescribeClusterRequest, DescribeClusterResponse, MetadataRequest,
+    MetadataResponse, StrBytes, TopicName,
 };
 use in_process::LocalBroker;
 use versions::{BrokerVersions, Unsupported};
@@ -473,6 +473,15 @@ impl Client {
                 shown(address)
             ))),
             None => Ok(()),
+        }
+    }
+
+    /// Describes the cluster with its fenced brokers, which Kafka before 4.0 cannot list.
+    pub async fn describe_cluster(&self) -> Result<DescribeClusterResponse, ClientError> {
+        let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
+        match self.call(To::Any, &request).await {
+            outcome @ (Ok(_) | Err(ClientError::Silent { .. })) => outcome,
+            Err(_) => self.call(To::Any, &DescribeClusterRequest::default()).await,
         }
     }
 

@@ -50,6 +50,7 @@ use serde::{Serialize, Serializer};
 use dohle_base::cold::ColdSort;
 use dohle_base::types::TopicPartition;
 pub use dohle_base::units::bytes;
+use dohle_base::units::counted;
 
 /// One problem, with its cause, the evidence and the recommended action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -196,11 +197,6 @@ pub fn listed(items: &[String]) -> String {
         [one] => one.clone(),
         [all @ .., last] => format!("{} and {last}", all.join(", ")),
     }
-}
-
-/// Formats a count, such as `1 replica` or `2 replicas`.
-fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Formats a duration, such as `40 s`, `12 h` or `3 days`.

@@ -10,23 +10,12 @@ use crate::{Client, ClientError, To};
 use dohle_base::cold::join_all;
 use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::diagnostics::Question;
-use dohle_protocol::messages::DescribeClusterRequest;
 
 /// All brokers that are alive, are fenced, or hold replicas.
 pub fn brokers(client: &Client) -> BoxFuture<'_, Result<Vec<BrokerFacts>, ClientError>> {
     Box::pin(async move {
         let mut found: BTreeMap<i32, BrokerFacts> = BTreeMap::new();
-        let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
-        let described = match client.call(To::Any, &request).await {
-            // Brokers before 4.0 cannot include fenced brokers.
-            Err(_) => {
-                client
-                    .call(To::Any, &DescribeClusterRequest::default())
-                    .await?
-            }
-            Ok(described) => described,
-        };
-        for broker in described.brokers {
+        for broker in client.describe_cluster().await?.brokers {
             let state = if broker.is_fenced {
                 State::Fenced
             } else {

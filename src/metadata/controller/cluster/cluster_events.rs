@@ -11,6 +11,7 @@ use crate::image::topic_image::PartitionState;
 use crate::image::{BrokerRegistration, MetadataImage};
 use dohle_base::small_map::SmallMap;
 use dohle_base::types::{NodeId, PartitionId};
+use dohle_base::units::counted;
 
 /// The maximum number of topics named in one line, and of partitions per topic.
 const TOPICS: usize = 8;
@@ -125,20 +126,13 @@ impl Changes {
             0 => String::new(),
             moved => format!(
                 "; leadership of {} moved to other brokers",
-                partition_count(moved)
+                counted(moved, "partition")
             ),
         };
         if !orphaned.is_empty() {
             text += &format!("; no leader for {orphaned}: no other live replica has all records");
         }
         (!orphaned.is_empty(), text)
-    }
-}
-
-fn partition_count(partitions: usize) -> String {
-    match partitions {
-        1 => "1 partition".to_owned(),
-        count => format!("{count} partitions"),
     }
 }
 

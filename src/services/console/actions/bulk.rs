@@ -48,7 +48,7 @@ fn counted(action: Action, count: usize) -> String {
     } else {
         "group"
     };
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+    dohle_base::units::counted(count, noun)
 }
 
 pub(super) fn confirmed_parts(form: Form<'_>) -> Result<Vec<Fields>, PageError> {

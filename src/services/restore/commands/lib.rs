@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
 use clap::Args;
+use dohle_base::units::counted;
 use dohle_client::Client;
 use dohle_client::log_position::{Zone, show};
 use dohle_command::admin::configs;
@@ -304,6 +305,7 @@ fn print_preview(preview: &Preview, output: OutputArgs, is_dry_run: bool) {
         .deleted_time
         .map_or(String::new(), |time| format!(", deleted at {}", show(time)));
     let offsets: i64 = preview.offsets.iter().map(|(start, end)| end - start).sum();
+    let offsets = counted(offsets, "offset");
     let configs: Vec<String> = preview
         .configs
         .iter()
@@ -313,11 +315,11 @@ fn print_preview(preview: &Preview, output: OutputArgs, is_dry_run: bool) {
         format!("from:     {} (id {}{deleted})", source.topic, source.id),
         match preview.reads_files {
             true => format!(
-                "files:    {}, {offsets} offsets, kept by the replicas",
+                "files:    {}, {offsets}, kept by the replicas",
                 bytes(source.bytes)
             ),
             false => format!(
-                "backup:   {}, {offsets} offsets, last changed at {}",
+                "backup:   {}, {offsets}, last changed at {}",
                 bytes(source.bytes),
                 source.backup_time.map_or("-".to_owned(), show)
             ),

@@ -2,6 +2,7 @@
 
 use anyhow::{Result, bail};
 use clap::{Args, value_parser};
+use dohle_base::units::counted;
 use dohle_command::terminal::output::{OutputArgs, Rows, print_result};
 use dohle_command::terminal::print_error;
 use dohle_command::{NodeArgs, NodeCommand, admin_http};
@@ -59,9 +60,9 @@ impl NodeCommand for JoinTokenArgs {
             );
             let created: CreatedToken = admin_http::Session::open(port, user)?.json(&request)?;
             let (id, nodes, minutes) = (&created.id, self.nodes, self.minutes);
-            let plural = if nodes == 1 { "" } else { "s" };
+            let admitted = counted(nodes, "node");
             print_error(&format!(
-                "token {id} admits {nodes} node{plural} within {minutes} min"
+                "token {id} admits {admitted} within {minutes} min"
             ));
             let fields = json!({"id": id, "token": created.token, "address": created.address, "nodes": nodes, "minutes": minutes});
             print_result(&created.command, fields);

@@ -3,10 +3,9 @@
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use dohle_base::cold::ColdSort;
-use dohle_client::{Client, Refusal, To};
+use dohle_client::{Client, Refusal};
 use dohle_command::connect::Cluster;
 use dohle_command::terminal::output::{OutputArgs, Rows};
-use dohle_protocol::messages::DescribeClusterRequest;
 use serde_json::json;
 
 use super::remove::{self, RemoveArgs};
@@ -48,16 +47,7 @@ pub fn run(brokers: Brokers, cluster: &Cluster) -> Result<()> {
 
 async fn list(client: &Client, output: OutputArgs) -> Result<()> {
     let topics = client.metadata(None, false).await?.topics;
-    let request = DescribeClusterRequest::default().with_include_fenced_brokers(true);
-    let mut cluster = match client.call(To::Any, &request).await {
-        Ok(response) => response,
-        // Kafka cannot list fenced brokers before 4.0.
-        Err(_) => {
-            client
-                .call(To::Any, &DescribeClusterRequest::default())
-                .await?
-        }
-    };
+    let mut cluster = client.describe_cluster().await?;
     if let Some(refusal) = Refusal::of(cluster.error_code, cluster.error_message.as_deref()) {
         return Err(refusal.about("listing the brokers").into());
     }

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
+use dohle_base::units::counted;
 use dohle_checks::resets;
 use dohle_client::lag::{self, PartitionLags};
 use dohle_client::log_position::{Moment, Zone, before_now};
@@ -169,8 +170,7 @@ async fn describe(client: &Client, groups: &[String], output: OutputArgs) -> Res
 
 fn head(group: &Group, lags: &PartitionLags) -> String {
     let lag = lag::total(lags);
-    let members = group.members.len();
-    let plural = if members == 1 { "" } else { "s" };
+    let members = counted(group.members.len(), "member");
     let idle = group.members.iter().filter(|member| member.owns.is_empty());
     let idle = match idle.count() {
         0 => String::new(),
@@ -181,7 +181,7 @@ fn head(group: &Group, lags: &PartitionLags) -> String {
         skipped => format!(" (up to {skipped} more records were deleted unread)"),
     };
     format!(
-        "{}  {}, {members} member{plural}{idle}, lag {lag}{skipped}, coordinated by broker {}",
+        "{}  {}, {members}{idle}, lag {lag}{skipped}, coordinated by broker {}",
         plain(&group.group),
         group.state.to_lowercase(),
         group.coordinator

@@ -13,6 +13,7 @@ use dohle_base::cold::CollectMap;
 use dohle_base::config::HostPort;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
+use dohle_base::units::counted;
 use dohle_broker::membership::{Drain, Membership, QueryError};
 use dohle_client::{Client, ClientError, To, reassignments};
 use dohle_command::terminal::output::{OutputArgs, Rows, print_result};
@@ -122,8 +123,7 @@ pub(super) fn is_retriable(error: &MembershipError) -> bool {
 }
 
 pub(super) fn replicas(count: usize) -> String {
-    let plural = if count == 1 { "" } else { "s" };
-    format!("{count} replica{plural}")
+    counted(count, "replica")
 }
 
 /// The name of a step in JSON.

@@ -7,12 +7,13 @@ use clap::{Args, Subcommand};
 use dohle_base::cold::ColdSort;
 use dohle_base::internal_topics;
 use dohle_base::types::{TopicId, TopicPartition};
+use dohle_base::units::counted;
 use dohle_client::configs::is_topic_default;
 use dohle_client::{Client, FoundOffsets, Refusal, To, When, facts};
 use dohle_command::admin::configs::{self, Resource};
 use dohle_command::connect::{Cluster, fail_if_any};
 use dohle_command::terminal::output::{OutputArgs, Rows, print_result};
-use dohle_command::terminal::{is_attended, print_text};
+use dohle_command::terminal::{is_attended, print_text, print_warning};
 use dohle_explain::tiers::{Usage, Usages};
 use dohle_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use dohle_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -310,6 +311,16 @@ async fn describe(client: &Client, topics: &[String], output: OutputArgs) -> Res
             print_text(&format!("{gap}{}\n", head(topic, &configs)));
         }
         partitions(topic, &offsets, &tiers).print(output);
+    }
+    let mut unknown = offsets.ends.iter().filter_map(|(partition, end)| {
+        let has_leader = leaders.get(partition).is_some_and(|id| *id >= 0);
+        Some((partition, end.as_ref().err().filter(|_| has_leader)?))
+    });
+    if let Some((partition, refusal)) = unknown.next() {
+        let count = counted(1 + unknown.count(), "partition");
+        print_warning(&format!(
+            "the end offset is unknown for {count}; {partition}: {refusal}"
+        ));
     }
     fail_if_any(&failed)
 }

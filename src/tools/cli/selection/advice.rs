@@ -10,7 +10,7 @@ use super::{CONTEXT_VARIABLE, Inputs, Invocation, Kind, contexts_dir};
 
 const MAX_CONTEXTS: usize = 10;
 const NODE_FILE: &str = "dohle.toml";
-const NO_QUORUM: &str = "a node without a quorum does not respond either; to check that, run `dohle status FILE` on its machine, with its configuration file";
+const NO_QUORUM: &str = "a node does not respond while it waits for a quorum or loads its logs; to check that, run `dohle status FILE` on its machine, with its configuration file";
 
 /// The line to print after `error`, if any.
 pub fn after_failure(
@@ -18,7 +18,7 @@ pub fn after_failure(
     error: &anyhow::Error,
     inputs: &dyn Inputs,
 ) -> Option<String> {
-    if error.downcast_ref().is_some_and(is_connect_timeout) {
+    if error.downcast_ref().is_some_and(is_timeout) {
         return Some(NO_QUORUM.to_owned());
     }
     let is_selected = invocation.names_cluster()
@@ -54,8 +54,9 @@ fn is_unreachable(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(ClientError::Connection { .. }))
 }
 
-fn is_connect_timeout(error: &ClientError) -> bool {
-    matches!(error, ClientError::Connection { error: ConnectionError::Io(io), .. } if io.kind() == ErrorKind::TimedOut)
+fn is_timeout(error: &ClientError) -> bool {
+    matches!(error, ClientError::Silent { .. })
+        || matches!(error, ClientError::Connection { error: ConnectionError::Io(io), .. } if io.kind() == ErrorKind::TimedOut)
 }
 
 fn context_names(inputs: &dyn Inputs) -> Vec<String> {

@@ -500,3 +500,13 @@ fn usage_errors_give_the_next_step_and_no_password() {
         );
     }
 }
+
+#[test]
+fn the_error_about_a_silent_node_names_the_command_that_it_answers() {
+    let error = anyhow!(dohle_client::ClientError::Silent {
+        address: "a:1".to_owned(),
+        within: std::time::Duration::from_secs(30),
+    });
+    let advice = advice::after_failure(&invocation("explain -b a:1").unwrap(), &error, &USUAL);
+    assert!(advice.unwrap().contains("`dohle status FILE`"));
+}

@@ -216,10 +216,9 @@ pub(crate) fn verify(args: Verify, port: &HttpPort) -> Result<()> {
             Some(_) => format!("the broker at {}", port.address()),
             None => "the stopped broker".to_owned(),
         };
-        let plural = if report.partitions == 1 { "" } else { "s" };
         println_line(&format!(
-            "verified {} partition{plural} ({}) of {place}: {outcome}",
-            report.partitions,
+            "verified {} ({}) of {place}: {outcome}",
+            units::counted(report.partitions, "partition"),
             units::bytes(report.bytes)
         ));
     }

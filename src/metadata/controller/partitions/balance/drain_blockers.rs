@@ -9,6 +9,7 @@ use crate::command::{ApiError, MarkBrokers};
 use crate::image::MetadataImage;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
+use dohle_base::units::counted;
 
 /// The number of partitions that an error lists.
 const MAX_LISTED: usize = 10;
@@ -94,10 +95,7 @@ fn check(image: &MetadataImage, brokers: &[NodeId]) -> Result<(), ApiError> {
         } else {
             ""
         };
-        let replicas = match stuck.len() {
-            1 => "1 replica".to_owned(),
-            count => format!("{count} replicas"),
-        };
+        let replicas = counted(stuck.len(), "replica");
         let message = format!(
             "{replicas} of node {broker} cannot be moved, because every other node already has a replica or accepts no new ones: {names}{more}. The drain was not started. {}",
             next_step(image, &stuck)

@@ -1,6 +1,7 @@
 //! The findings about tables. Tables with the same kind of problem share a finding, because an outage of the store affects them all.
 
 use super::{GapCause, State, TableStatus};
+use dohle_base::units::counted;
 use dohle_explain::{Finding, span};
 
 /// A leader change or a lost response causes shorter failures.
@@ -189,9 +190,8 @@ pub(super) fn dead_letters(status: &TableStatus) -> Vec<String> {
         return Vec::new();
     };
     let line = format!(
-        "{} dead letter{} sent to {}_dlq, the latest {} ago",
-        status.dead_letters,
-        if status.dead_letters == 1 { "" } else { "s" },
+        "{} sent to {}_dlq, the latest {} ago",
+        counted(status.dead_letters, "dead letter"),
         status.table,
         span(age_ms)
     );

@@ -6,6 +6,7 @@ use std::ops::Range;
 use super::terms::{COMMAND, Terms};
 use dohle_base::internal_topics::SCHEMAS;
 use dohle_base::types::{Offset, PartitionId, TimestampMs, TopicId};
+use dohle_base::units::counted;
 use dohle_client::log_position::show;
 use dohle_explain::bytes;
 use dohle_tiered_logic::TierError;
@@ -248,7 +249,8 @@ impl Obstacle {
                 existing,
                 restored,
             } => format!(
-                "topic {topic} has {existing} partitions, but the backup has {restored}. {rename}"
+                "topic {topic} has {}, but the backup has {restored}. {rename}",
+                counted(*existing, "partition")
             ),
             Self::WouldLoseRecords {
                 topic,

@@ -20,6 +20,7 @@ use dohle_base::internal_topics::{METADATA_TOPIC, SCHEMAS, TRANSACTION_STATE};
 use dohle_base::types::{
     LeaderEpoch, NodeId, Offset, PartitionId, TopicId, TopicPartition, random_uuid,
 };
+use dohle_base::units::counted;
 use dohle_client::{FoundOffsets, When};
 use dohle_controller::deletions::TopicDeletion;
 use dohle_controller::lineage::Lineage;
@@ -543,7 +544,7 @@ impl Restorer {
             obstacles.extend(merge_obstacle(&image, restore, old, has_records));
             let count = restore.source.definition.epochs.len();
             preview.warnings.extend((old.partition_count() != count).then(|| {
-                format!("topic {name} has {} partitions, and the backup {count}. Records keep their partitions, so a key can occur in two of them", old.partition_count())
+                format!("topic {name} has {}, and its source has {count}. Records keep their partitions, so a key can occur in two of them", counted(old.partition_count(), "partition"))
             }));
         }
         let rendered = obstacles
