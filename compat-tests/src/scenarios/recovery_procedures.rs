@@ -50,7 +50,7 @@ const PROCEDURES: &[Named] = &[
 /// Each heading of the pages, the number of commands that its section mentions, and the tests that run its procedure.
 #[rustfmt::skip]
 const SECTIONS: &[(&str, usize, &[&str])] = &[
-    ("Recovery", 1, &["recovery::missing_and_damaged_objects"]),
+    ("Recovery", 2, &["recovery::missing_and_damaged_objects", "recovery::a_disk_and_a_majority"]),
     ("A disk", 2, &["recovery::a_disk_and_a_majority"]),
     ("The last in-sync replica", 4, &["manual::docs/node-backup", "tiered::explain_reports_the_backup"]),
     ("Records that are damaged on every replica", 2, &["recovery::damaged_records_are_restored", "recovery::a_damaged_file_is_replaced", "recovery::damaged_records_are_skipped", "damage::skip_keeps_transaction_outcomes"]),

@@ -67,6 +67,13 @@ pub fn disk_and_majority() -> Result<()> {
     lose(&mut nodes[1..])?;
     nodes[0].end(Signal::KILL)?;
 
+    nodes[0].spawn()?;
+    let status = Section::named("Recovery")?.find("dohle status")?;
+    eventually("the node reports the missing quorum", || {
+        expect_refusal(&nodes[0], &status, "requires a majority of the voters")
+    })?;
+    nodes[0].end(Signal::KILL)?;
+
     let (preview, step) = (section.step(1)?.find("dohle")?, section.step(2)?);
     expect_refusal(&nodes[0], &preview, "nothing was changed")?;
     let (yes, take_over) = (step.find("--yes")?, step.find("--take-over")?);

@@ -28,13 +28,14 @@ pub const READERS: &str = "readers";
 pub const COMMITTED: i64 = 3;
 
 /// The commands that select their node with a configuration file. All others take `--bootstrap-server`.
-const NODE_COMMANDS: [&str; 7] = [
+const NODE_COMMANDS: [&str; 8] = [
     "dohle bucket ",
     "dohle link ",
     "dohle log adopt",
     "dohle log skip",
     "dohle restore",
     "dohle standalone",
+    "dohle status ",
     "dohle tables ",
 ];
 
