@@ -92,6 +92,11 @@ fn trouble() -> Result<()> {
     let ready = cluster.http_get(1, "/health/ready");
     ensure!(ready.is_err_and(|head| head.to_string().contains(" 503 ")));
     cluster.http_get(1, "/health/reads")?;
+    let describe = ["topics", "describe", "alone", "-b", &asker.address].map(str::to_owned);
+    wait::soon("the missing end offset is explained", || {
+        let errors = run_dohle(&cluster.node_dir(1), &describe)?.stderr;
+        Ok(String::from_utf8(errors)?.contains("the end offset is unknown"))
+    })?;
 
     cluster.tell(&["restart", "2", "3"])?;
     logs(&cluster, "this node has regained the quorum")?;
